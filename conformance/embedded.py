@@ -21,8 +21,9 @@ from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions
 from emulator.node import Node
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.decisions.pods.rendering import PodAdditions
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.kube.contact import HEARTBEAT_SECONDS
 from gpustack_delivery.node.csi.registrar import Registrar
@@ -33,7 +34,6 @@ from gpustack_delivery.peers.tokens import AUDIENCE
 from gpustack_delivery.ports import Disk, Mounts
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.terminal import Parser
-from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.operator import Worker
 from gpustack_delivery.worker.options import CERTIFICATE_SECONDS, WorkerOptions
 from gpustack_delivery.worker.plugin_port import PluginPort
@@ -49,9 +49,9 @@ _POD_START_SECONDS: Final = 30
 _YEAR_SECONDS: Final = 365 * 24 * 3600
 
 
-def host_fault(error: OSError) -> HostFault:
+def host_fault(error: OSError) -> HostError:
     """Convert an OSError of an emulated mount or disk to the product's exception."""
-    return HostFault(os.strerror(error.errno or 0), detail=str(error))
+    return HostError(os.strerror(error.errno or 0), detail=str(error))
 
 
 def _token_of(kubeconfig: Path) -> Token:
@@ -107,7 +107,7 @@ class _EmbeddedPorts:
                 return self._port.read(
                     loopback, plugin.secure_port, timeout_seconds=timeout_seconds
                 )
-        raise HostFault(f"nothing listens on port {port} of that address")
+        raise HostError(f"nothing listens on port {port} of that address")
 
 
 class Embedded:
@@ -149,7 +149,7 @@ class Embedded:
     def install(self) -> None:
         """Render the chart and apply it, CRDs first."""
         if not CHART.is_dir():
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"the chart is not at {CHART}: run from a checkout of the repository"
             )
         self._objects = render(

@@ -1,6 +1,6 @@
 """The entry point: dispatches to a subcommand and maps its errors to exit statuses.
 
-A `ConfigurationFault` that leaves a command becomes one line on standard error and exit status 2.
+A `ConfigurationError` that leaves a command becomes one line on standard error and exit status 2.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from gpustack_delivery.causes import OF_COMMAND, with_remedy
 from gpustack_delivery.cli.commands import COMMANDS, PROGRAM, load
-from gpustack_delivery.errors import ConfigurationFault, DeliveryError, HubFault
+from gpustack_delivery.errors import ConfigurationError, DeliveryError, SourceError
 from gpustack_delivery.terminal import Parser, guard_streams, one_line
 from gpustack_delivery.version import build_version
 
@@ -36,9 +36,9 @@ def main(argv: Sequence[str] | None = None, program: str = PROGRAM) -> int:
         status = command.run(parser.read(arguments[1:]))
         sys.stdout.flush()
         return status
-    except ConfigurationFault as fault:
+    except ConfigurationError as fault:
         return _report_error(f"{program} {name}", str(fault), 2)
-    except HubFault as fault:
+    except SourceError as fault:
         message = with_remedy(fault.with_host(), fault.cause, OF_COMMAND)
         return _report_error(f"{program} {name}", message, 1)
     except DeliveryError as error:

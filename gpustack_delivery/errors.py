@@ -1,22 +1,20 @@
 """The exception hierarchy; no other exception leaves a package.
 
     DeliveryError
-    ├── ExpectedError           a negative response; nothing is broken
-    │   ├── Malformed           the request lacks a required field             -> INVALID_ARGUMENT
-    │   ├── Refused             denied by a rule, which the message names      -> PERMISSION_DENIED
-    │   ├── Pending             work is in progress; retry                     -> ABORTED
-    │   └── NotReady            not now: starting up, or backing off           -> UNAVAILABLE
-    └── Fault                   an external dependency failed
-        ├── AttemptFault        a download attempt ended, with its FailureReason
-        │   └── DiskFault       caused by the node's disk, not by a source
-        ├── HubFault            a hub refused or failed, with its ResolutionReason
-        ├── HostFault           the kernel or the filesystem failed            -> INTERNAL
-        │   └── RestartNeeded   only a new process can go on, so the plugin exits
-        ├── ConfigurationFault  an invalid flag, Setting or spec
-        └── ApiFault            a Kubernetes API request failed
-            ├── NotFound · AlreadyExists · Conflict · Gone · Forbidden · Invalid
-            └── Unreachable     no response, 429 or 5xx
-                └── ReadTimeout the response started, then a read timed out
+    ├── ExpectedError             a negative response; nothing is broken
+    │   ├── MalformedError        the request lacks a required field          -> INVALID_ARGUMENT
+    │   ├── RefusedError          denied by a rule, which the message names   -> PERMISSION_DENIED
+    │   ├── PendingError          work is in progress; retry                  -> ABORTED
+    │   └── NotReadyError         not now: starting up, or backing off        -> UNAVAILABLE
+    └── ExternalError             an external dependency failed
+        ├── AttemptError          a download attempt ended, with its FailureReason
+        │   └── DiskError         caused by the node's disk, not by a source
+        ├── SourceError           a source refused or failed, with its ResolutionReason
+        ├── HostError             the kernel or the filesystem failed         -> INTERNAL
+        │   └── RestartNeededError  only a new process can go on, so the plugin exits
+        ├── ConfigurationError    an invalid flag, Setting or spec
+        └── KubeError             a Kubernetes API request failed; a subclass for each status
+            └── UnreachableError  no response, 429 or 5xx
 
 Every error carries two texts. `str(error)` is for the person who reads an event or a status: it
 names no tenant, no URL and no secret. `detail` is for the plugin's own log, and still never holds a
@@ -91,23 +89,23 @@ class ExpectedError(DeliveryError):
     """A negative response, not a failure; it goes to the caller and is not retried here."""
 
 
-class Malformed(ExpectedError):
+class MalformedError(ExpectedError):
     """The request lacks a field that the CSI specification requires."""
 
 
-class Refused(ExpectedError):
+class RefusedError(ExpectedError):
     """The request violates a rule, which the message names."""
 
 
-class UnknownArtifact(Refused):
+class UnknownArtifactError(RefusedError):
     """The request names a ModelArtifact, or a UID of one, that the plugin does not know."""
 
 
-class Pending(ExpectedError):
+class PendingError(ExpectedError):
     """The volume is not mounted yet, usually because of a download whose progress is shown."""
 
 
-class NotReady(ExpectedError):
+class NotReadyError(ExpectedError):
     """The plugin cannot serve the request now, and the caller should retry.
 
     For example, the plugin is starting, stopping or cut off from the API server, or a failed
@@ -115,11 +113,11 @@ class NotReady(ExpectedError):
     """
 
 
-class Fault(DeliveryError):
+class ExternalError(DeliveryError):
     """An external dependency failed."""
 
 
-class AttemptFault(Fault):
+class AttemptError(ExternalError):
     """A download attempt ended without publishing.
 
     `str(error)` is an optional detail that names no tenant, such as `HTTP 503`. `pause_seconds` is
@@ -144,17 +142,17 @@ class AttemptFault(Fault):
         self.pause_seconds = pause_seconds
 
     def of_file(self, path: str) -> Self:
-        """Record which file failed, outside the public message, and return the fault."""
+        """Record which file failed, outside the public message, and return the error."""
         self.path = path
         self.detail = f"path={path!r} {self.detail}".rstrip()
         return self
 
 
-class DiskFault(AttemptFault):
+class DiskError(AttemptError):
     """The node's own disk failed a download attempt, so another source would not help."""
 
 
-class HubFault(Fault):
+class SourceError(ExternalError):
     """A hub denied access, failed, or returned an invalid listing.
 
     Args:
@@ -180,16 +178,16 @@ class HubFault(Fault):
     public: str = ""
     """The text for a node's status, which every tenant may read; the message may name files."""
 
-    def in_public(self, words: str = "") -> HubFault:
-        """Set the message that other tenants may see, and return the fault.
+    def in_public(self, words: str = "") -> SourceError:
+        """Set the message that other tenants may see, and return the error.
 
-        `words` must name no file. The default is the fault's own message.
+        `words` must name no file. The default is the error's own message.
         """
         self.public = words or str(self)
         return self
 
-    def at(self, host: str, route: str) -> HubFault:
-        """Record which host failed and how it was reached, and return the fault."""
+    def at(self, host: str, route: str) -> SourceError:
+        """Record which host failed and how it was reached, and return the error."""
         self.host = host
         self.route = route
         return self
@@ -220,19 +218,19 @@ class HubFault(Fault):
         self.pause_seconds = pause_seconds
 
 
-class HostFault(Fault):
+class HostError(ExternalError):
     """The kernel or the filesystem failed."""
 
 
-class RestartNeeded(HostFault):
+class RestartNeededError(HostError):
     """The container's mount of a folder is stale, and only a new container can fix that."""
 
 
-class ConfigurationFault(Fault):
+class ConfigurationError(ExternalError):
     """A flag, a Setting or a spec is invalid; the message says which, and what is accepted."""
 
 
-class ApiFault(Fault):
+class KubeError(ExternalError):
     """A Kubernetes API request failed.
 
     Args:
@@ -256,42 +254,42 @@ class ApiFault(Fault):
         self.retry_after_seconds = retry_after_seconds
 
 
-class NotFound(ApiFault):
+class NotFoundError(KubeError):
     """404: the object, or the resource itself, is not there."""
 
 
-class AlreadyExists(ApiFault):
+class AlreadyExistsError(KubeError):
     """409 AlreadyExists."""
 
 
-class Conflict(ApiFault):
+class ConflictError(KubeError):
     """409 Conflict: the object has changed; read it again."""
 
 
-class Gone(ApiFault):
+class GoneError(KubeError):
     """410 Expired: list again."""
 
 
-class Forbidden(ApiFault):
+class ForbiddenError(KubeError):
     """401 or 403: not authenticated, or not authorized."""
 
 
-class Invalid(ApiFault):
+class InvalidError(KubeError):
     """400 or 422: the object or the request is wrong, or a webhook refused it."""
 
 
-class Unreachable(ApiFault):
+class UnreachableError(KubeError):
     """No response, 429 or 5xx: retry later."""
 
 
-class ReadTimeout(Unreachable):
+class ReadTimeoutError(UnreachableError):
     """A response had started, and no more data arrived within the read timeout."""
 
 
 @contextmanager
-def as_host_fault(what: str) -> Iterator[None]:
-    """Turn an OSError into a HostFault, "`what`: strerror"; the path goes only into its detail."""
+def as_host_error(what: str) -> Iterator[None]:
+    """Turn an OSError into a HostError, "`what`: strerror"; the path goes only into its detail."""
     try:
         yield
     except OSError as error:
-        raise HostFault(f"{what}: {error.strerror}", detail=str(error)) from error
+        raise HostError(f"{what}: {error.strerror}", detail=str(error)) from error

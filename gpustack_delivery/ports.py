@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
+from gpustack_delivery.api_types.resources import Json, Resource
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
-from gpustack_delivery.vocabulary.resources import Json, Resource
 
 
 class Clock(Protocol):
@@ -67,7 +67,7 @@ class WatchEvent:
 
 
 class Kube(Protocol):
-    """The Kubernetes API. Every call may raise a class of `errors.ApiFault`."""
+    """The Kubernetes API. Every call may raise a class of `errors.KubeError`."""
 
     def within(self, seconds: float) -> Kube:
         """Return the same client with a timeout of `seconds`."""
@@ -124,8 +124,8 @@ class Watch(Protocol):
         """Yield changes.
 
         Raises:
-            Gone: the resourceVersion has expired.
-            Unreachable: the connection broke.
+            GoneError: the resourceVersion has expired.
+            UnreachableError: the connection broke.
         """
 
     def close(self) -> None:
@@ -159,8 +159,8 @@ class ForwardedReply(Protocol):
         """Yield the body's lines as they come; `close` from another thread ends it.
 
         Raises:
-            ReadTimeout: no line arrived within the timeout given to `forward`.
-            Unreachable: the connection broke.
+            ReadTimeoutError: no line arrived within the timeout given to `forward`.
+            UnreachableError: the connection broke.
         """
 
     def close(self) -> None:
@@ -177,7 +177,7 @@ class ApiForwarder(Protocol):
             timeout_seconds: the read timeout.
 
         Raises:
-            ApiFault: there was no response, or our own credentials were rejected.
+            KubeError: there was no response, or our own credentials were rejected.
         """
 
 
@@ -188,7 +188,7 @@ class PluginDownloads(Protocol):
         """Return the JSON of one plugin's running downloads.
 
         Raises:
-            HostFault: the request failed or timed out.
+            HostError: the request failed or timed out.
         """
 
 
@@ -218,8 +218,8 @@ class Signer(Protocol):
 class Hub(Protocol):
     """The source of an artifact's files: a model hub, a bucket or a registry.
 
-    Callers treat the repository, the revision and the token as opaque; `vocabulary.sources` defines
-    their form for each kind. Every call may raise `errors.HubFault`.
+    Callers treat the repository, the revision and the token as opaque; `api_types.sources` defines
+    their form for each kind. Every call may raise `errors.SourceError`.
     """
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
@@ -288,7 +288,7 @@ class Mount:
 
 
 class Mounts(Protocol):
-    """The node's mount table. Failures are `errors.HostFault`."""
+    """The node's mount table. Failures are `errors.HostError`."""
 
     def table(self) -> tuple[Mount, ...]:
         """Return every live mount, stacked ones repeated, in mount order."""
@@ -311,7 +311,7 @@ class FilesystemUsage:
 class Disk(Protocol):
     """Filesystem usage, device numbers and fsync.
 
-    Failures are `errors.HostFault`.
+    Failures are `errors.HostError`.
     """
 
     @property

@@ -56,7 +56,7 @@ SLOW: Final = (
     "tests/unit/store/test_power_cuts.py",
     "tests/unit/store/test_random_histories.py",
     "tests/unit/store/test_soak.py",
-    "tests/unit/store/test_strain.py",
+    "tests/unit/store/test_disk_pressure.py",
     "tests/unit/test_hostile_objects.py",
     "tests/unit/test_silent_server.py",
     "tests/unit/worker/controllers/test_bucket_checks.py",

@@ -23,12 +23,12 @@ from emulator.cluster import Cluster
 from emulator.disk import DEFAULT_SIZE_BYTES
 from emulator.mounts import enter_private_namespace
 from emulator.node import Node
+from gpustack_delivery.api_types.node_store import CA_BUNDLE_KEY
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.decisions import settings
-from gpustack_delivery.errors import ConfigurationFault, Fault
+from gpustack_delivery.errors import ConfigurationError, ExternalError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.node_store import CA_BUNDLE_KEY
-from gpustack_delivery.vocabulary.resources import Json
 from spec_tests.targets.loopback import free_port
 from spec_tests.waiting import WaitTimeout, eventually, pause
 
@@ -68,7 +68,7 @@ class DemoCluster:
                 self.nodes[name] = self.cluster.add_node(name)
         except ValueError as error:
             self._exits.close()
-            raise ConfigurationFault(str(error)) from error
+            raise ConfigurationError(str(error)) from error
         except BaseException:
             self._exits.close()
             raise
@@ -138,7 +138,7 @@ class DemoCluster:
         try:
             return eventually(probe, timeout_seconds=seconds, interval_seconds=_POLL_SECONDS)
         except WaitTimeout:
-            raise Fault(f"gave up after {seconds:.0f} s waiting until {what}") from None
+            raise ExternalError(f"gave up after {seconds:.0f} s waiting until {what}") from None
 
     def stay(self) -> NoReturn:
         """Keep the cluster running until a KeyboardInterrupt."""

@@ -32,10 +32,10 @@ from conformance.demo.model import (
 from conformance.demo.screen import Screen
 from conformance.demo.steps import run_steps
 from conformance.demo.weights import generate_model
-from gpustack_delivery.errors import HubFault, as_host_fault
+from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.errors import SourceError, as_host_error
 from gpustack_delivery.host.shutdown import interruptible
 from gpustack_delivery.sources.hub_environment import read_proxies
-from gpustack_delivery.vocabulary.patterns import Patterns
 
 
 def run(args: argparse.Namespace) -> int:
@@ -72,19 +72,19 @@ def _choose_model(args: argparse.Namespace, screen: Screen, exits: ExitStack) ->
     try:
         with screen.waiting(f"asking {hub.endpoint} for {selection}"):
             return open_repository(selection, hub)
-    except HubFault as fault:
+    except SourceError as fault:
         if fault.answered:
             raise
         # No fallback for a named repository: a script would not notice the substitution.
         if args.repository:
             advice = "check HTTPS_PROXY, SSL_CERT_FILE and HF_ENDPOINT, or try --generated"
-            raise HubFault(fault.reason, f"{fault}: {advice}") from None
+            raise SourceError(fault.reason, f"{fault}: {advice}") from None
         screen.warn(f"{fault}: going on with a generated model on an emulated hub")
     return _generated_model(Patterns(), exits)
 
 
 def _generated_model(patterns: Patterns, exits: ExitStack) -> Model:
-    with as_host_fault("the generated model cannot be written below TMPDIR"):
+    with as_host_error("the generated model cannot be written below TMPDIR"):
         folder = Path(exits.enter_context(TemporaryDirectory(prefix="demo-model-")))
         generate_model(folder)
     return open_folder(folder, patterns)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from conformance.demo.screen import format_size
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 
 IN_MEMORY_BYTES: Final = 512 << 20
 """The most bytes that the demo stores on an in-memory filesystem, which /tmp often is."""
@@ -23,7 +23,7 @@ def choose_folder(size_bytes: int) -> Path:
     """Return TMPDIR, or if it is unset /tmp or /var/tmp, provided that it has enough space.
 
     Raises:
-        HostFault: no such folder has enough space.
+        HostError: no such folder has enough space.
     """
     folders = [Path(tempfile.gettempdir())]
     if not os.environ.get("TMPDIR") and os.access(_LARGE_TEMPORARY, os.W_OK):
@@ -38,7 +38,7 @@ def choose_folder(size_bytes: int) -> Path:
         if free_bytes >= needed_bytes:
             return folder
         reasons.append(f"{folder} has {format_size(free_bytes)} free")
-    raise HostFault(
+    raise HostError(
         f"the nodes' copies need {format_size(needed_bytes)} of disk, but "
         f"{' and '.join(reasons)}: set TMPDIR to a folder with room, or choose files with --allow"
     )

@@ -11,22 +11,22 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions.addresses import is_repository, unserved_kind
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.decisions.pasted_addresses import read_pasted
 from gpustack_delivery.decisions.settings import HUGGING_FACE_ENDPOINT, MODEL_SCOPE_ENDPOINT
-from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
+from gpustack_delivery.errors import ConfigurationError, ResolutionReason, SourceError
 from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.folders import list_folder, read_folder, read_pointer
 from gpustack_delivery.sources.hub_environment import read_authorities, read_endpoint, read_login
 from gpustack_delivery.terminal import Progress
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.worker.hubs import open_hub
 
 EMULATED_REPOSITORY: Final = "demo/model"
@@ -47,20 +47,20 @@ class Selection:
         """Read `REPOSITORY[@REVISION]`.
 
         Raises:
-            ConfigurationFault: the webhook would deny such an artifact.
+            ConfigurationError: the webhook would deny such an artifact.
         """
         repository, at, revision = text.partition("@")
         if not is_repository(repository):
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{text!r:.200} is not a repository such as OWNER/NAME: {_advice(text)}"
             )
         if at and not revision:
-            raise ConfigurationFault(f"{text!r} names no revision after its @")
+            raise ConfigurationError(f"{text!r} names no revision after its @")
         selection = cls(repository, revision or _KIND.default_revision, patterns)
         for denial in validate_artifact(selection.to_spec(), image_volumes=False):
             flags = (flag for field, flag in _FLAGS.items() if field in denial.field)
             wrong = next(flags, f"the revision of {text!r:.200}")
-            raise ConfigurationFault(f"{wrong} {denial.message}")
+            raise ConfigurationError(f"{wrong} {denial.message}")
         return selection
 
     def __str__(self) -> str:
@@ -90,7 +90,7 @@ class RemoteHub:
         """Read the environment variables that `huggingface_hub` uses.
 
         Raises:
-            ConfigurationFault: one of them cannot be used.
+            ConfigurationError: one of them cannot be used.
         """
         endpoint = read_endpoint(_KIND, environment) or HUGGING_FACE_ENDPOINT.default
         return cls(endpoint, read_login(_KIND, environment).token, read_authorities(environment))
@@ -113,8 +113,8 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
     """List a repository, and check that its files may be downloaded.
 
     Raises:
-        HubFault: the hub refused or failed; `answered` is false if it cannot be reached.
-        ConfigurationFault: the patterns keep no file, or a proxy's URL is invalid.
+        SourceError: the hub refused or failed; `answered` is false if it cannot be reached.
+        ConfigurationError: the patterns keep no file, or a proxy's URL is invalid.
     """
     access = HubAccess(
         hugging_face_endpoint=hub.endpoint, model_scope_endpoint=MODEL_SCOPE_ENDPOINT.default
@@ -126,12 +126,12 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
             commit = client.resolve(selection.repository, selection.revision, hub.token)
             client.probe(selection.repository, commit, hub.token)
             listed = client.list_tree(selection.repository, commit, hub.token, taken)
-    except HubFault as fault:
+    except SourceError as fault:
         raise _explained(fault, selection, hub) from None
     manifest = Manifest.of(listed)
     note = describe_patterns(selection.patterns, taken.paths) or ""
     if not manifest.entries:
-        raise ConfigurationFault(f"{selection} holds no file that the patterns keep. {note}")
+        raise ConfigurationError(f"{selection} holds no file that the patterns keep. {note}")
     return Model(selection, manifest, hub, note)
 
 
@@ -141,28 +141,28 @@ def open_folder(path: Path, patterns: Patterns) -> Model:
     Symbolic links are followed, because a snapshot of `huggingface_hub` consists of them.
 
     Raises:
-        ConfigurationFault: it is missing, empty, not a directory, or holds a name or a kind of file
+        ConfigurationError: it is missing, empty, not a directory, or holds a name or a kind of file
             that no repository can hold.
-        HostFault: something in it cannot be read.
+        HostError: something in it cannot be read.
     """
     selection = Selection.parse(EMULATED_REPOSITORY, patterns)
     try:
         with Progress("hashing") as progress:
             manifest = Manifest.of(read_folder(path, patterns, on_progress=progress.show))
-    except HubFault as fault:
-        raise ConfigurationFault(f"--model-dir: {fault}: rename it") from fault
+    except SourceError as fault:
+        raise ConfigurationError(f"--model-dir: {fault}: rename it") from fault
     for entry in manifest.entries:
         if read_pointer(path / entry.path):
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"--model-dir: {entry.path!r} is a pointer of Git LFS and not the file itself: "
                 "run `git lfs pull` in the folder"
             )
     paths = list_folder(path, _KIND, patterns)
     if not paths:
-        raise ConfigurationFault(f"--model-dir: {str(path)!r} holds no file")
+        raise ConfigurationError(f"--model-dir: {str(path)!r} holds no file")
     note = describe_patterns(patterns, paths) or ""
     if not manifest.entries:
-        raise ConfigurationFault(f"the patterns keep no file. {note}")
+        raise ConfigurationError(f"the patterns keep no file. {note}")
     return Model(selection, manifest, path, note)
 
 
@@ -178,7 +178,7 @@ def _advice(text: str) -> str:
     return "name one, or a folder with --model-dir"
 
 
-def _explained(fault: HubFault, selection: Selection, hub: RemoteHub) -> HubFault:
+def _explained(fault: SourceError, selection: Selection, hub: RemoteHub) -> SourceError:
     """Return a copy of a fault whose message names the hub and, for a denial, what to do."""
     message = f"{selection} at {hub.endpoint}: {fault}"
     if not fault.answered:
@@ -188,4 +188,4 @@ def _explained(fault: HubFault, selection: Selection, hub: RemoteHub) -> HubFaul
         if hub.token:
             advice = "that your token (HF_TOKEN, or the login of `hf`) is valid and has access"
         message += f": check the name, and {advice}"
-    return HubFault(fault.reason, message, answered=fault.answered)
+    return SourceError(fault.reason, message, answered=fault.answered)

@@ -6,7 +6,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from conformance.demo.screen import Screen, format_size
-from gpustack_delivery.vocabulary.resources import Json
+from gpustack_delivery.api_types.resources import Json
 
 
 @dataclass(slots=True)

@@ -15,10 +15,10 @@ from conformance.demo.model import Model, RemoteHub
 from conformance.demo.outcome import Outcome
 from conformance.demo.screen import Screen
 from conformance.demo.weights import has_digest, tensor_sizes
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json
 from gpustack_delivery.decisions.pods.rendering import volume
-from gpustack_delivery.errors import Fault, ResolutionReason
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json
+from gpustack_delivery.errors import ExternalError, ResolutionReason
 
 API: Final = f"{GROUP}/{STORED_VERSION}"
 ARTIFACT: Final = "model"
@@ -211,7 +211,9 @@ class _Steps:
             nonlocal done_bytes
             entry = self._entry(node)
             if entry.get("state") == "Failed":
-                raise Fault(f"the download on {node} failed: {entry['reason']}: {entry['message']}")
+                raise ExternalError(
+                    f"the download on {node} failed: {entry['reason']}: {entry['message']}"
+                )
             earlier = done_bytes
             for download in self._demo.downloads(node):
                 done_bytes = download["downloadedBytes"]
@@ -270,7 +272,9 @@ class _Steps:
             if condition["type"] == "Resolved" and condition["status"] == "True":
                 return artifact
             if condition["type"] == "Resolved" and condition["reason"] in _UNRESOLVED:
-                raise Fault(f"{self._model.selection} is not resolved: {condition['message']}")
+                raise ExternalError(
+                    f"{self._model.selection} is not resolved: {condition['message']}"
+                )
         return None
 
     def _is_running(self, pod: Json) -> bool:

@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.api_types.manifest import ManifestEntry
 
 WEIGHTS: Final = "model.safetensors"
 _LAYERS: Final = 16

@@ -16,6 +16,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.api_types.patterns import Omission, Patterns
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.cli.revisions import add_pattern_arguments, patterns_of, warn
 from gpustack_delivery.cli.source_urls import UrlSource, read_ca_file, read_source_url
 from gpustack_delivery.decisions.addresses import unserved_problem
@@ -26,7 +29,7 @@ from gpustack_delivery.decisions.artifacts.contents import (
 )
 from gpustack_delivery.decisions.artifacts.missing_shards import describe_missing_shards
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
-from gpustack_delivery.errors import ConfigurationFault, HostFault, as_host_fault
+from gpustack_delivery.errors import ConfigurationError, HostError, as_host_error
 from gpustack_delivery.host.paths import is_dir, is_file, is_symlink, lexists
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.net.http import Http
@@ -36,9 +39,6 @@ from gpustack_delivery.sources.checksums import CHECKSUM_FILES, write_checksums
 from gpustack_delivery.sources.folder_checks import check_folder
 from gpustack_delivery.sources.folders import is_client_file, list_folder, read_pointer
 from gpustack_delivery.terminal import Progress, non_empty
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.patterns import Omission, Patterns
-from gpustack_delivery.vocabulary.sources import HubKind
 
 _FILES_AT_ONCE: Final = 8
 _CHUNK_BYTES: Final = 1 << 20
@@ -78,10 +78,10 @@ def run(args: argparse.Namespace) -> int:
     if found is None and "://" in args.source:
         problem = unserved_problem(args.source)
         if problem:
-            raise ConfigurationFault(f"the source {problem}")
+            raise ConfigurationError(f"the source {problem}")
     if found is None and (args.endpoint or args.ca_file):
         flag = "--endpoint" if args.endpoint else "--ca-file"
-        raise ConfigurationFault(f"{flag} is for s3://BUCKET/PREFIX, not for a folder")
+        raise ConfigurationError(f"{flag} is for s3://BUCKET/PREFIX, not for a folder")
     patterns = patterns_of(args)
     if found is None:
         digests = _of_folder(Path(args.source), patterns)
@@ -89,31 +89,31 @@ def run(args: argparse.Namespace) -> int:
         with found.explaining_denials():
             digests = _of_bucket(found, read_ca_file(args.ca_file), patterns)
     else:
-        raise ConfigurationFault(f"{args.source!r} needs no checksums: a registry has them")
+        raise ConfigurationError(f"{args.source!r} needs no checksums: a registry has them")
     if not digests:
         message = f"{args.source!r} holds no file"
         if patterns != Patterns():
             message += " that the patterns keep"
-        raise ConfigurationFault(message)
+        raise ConfigurationError(message)
     sys.stdout.buffer.write(write_checksums(digests).encode())
     return 0
 
 
 def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
     if not is_dir(folder, if_unknown=True):  # `check_folder` reports the error
-        raise ConfigurationFault(f"{str(folder)!r} is neither a folder nor s3://BUCKET/PREFIX")
-    with as_host_fault(f"{str(folder)!r} cannot be read"):
+        raise ConfigurationError(f"{str(folder)!r} is neither a folder nor s3://BUCKET/PREFIX")
+    with as_host_error(f"{str(folder)!r} cannot be read"):
         check_folder(folder)
     listed = list_folder(folder, HubKind.S3, patterns)
     sizes = {}
     of_clients = HubKind.S3.record.client_files
     skipped = [f"{one}/" for one in of_clients if lexists(folder / one, if_unknown=True)]
     for path in _select(listed, skipped, patterns):
-        with as_host_fault(f"{path!r} cannot be read"):
+        with as_host_error(f"{path!r} cannot be read"):
             if not is_file(folder / path):
-                raise ConfigurationFault(f"{path!r} is neither a file nor a link to one")
+                raise ConfigurationError(f"{path!r} is neither a file nor a link to one")
             if read_pointer(folder / path):
-                raise ConfigurationFault(f"{path!r} is only a Git LFS pointer: run `git lfs pull`")
+                raise ConfigurationError(f"{path!r} is only a Git LFS pointer: run `git lfs pull`")
             sizes[path] = (folder / path).stat().st_size
     links = [path for path in sizes if is_symlink(folder / path)]
     if links:
@@ -126,7 +126,7 @@ def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
     warn(describe_omitted(dict.fromkeys(_empty_folders(folder), Omission.EMPTY_FOLDER)))
 
     def read(path: str) -> Iterator[bytes]:
-        with as_host_fault(f"{path!r} cannot be read"), (folder / path).open("rb") as file:
+        with as_host_error(f"{path!r} cannot be read"), (folder / path).open("rb") as file:
             while chunk := file.read(_CHUNK_BYTES):
                 yield chunk
 
@@ -151,7 +151,7 @@ def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, s
         if not objects:
             hint = bucket.object_hint()
             if hint:
-                raise ConfigurationFault(hint)
+                raise ConfigurationError(hint)
         warn(describe_omitted(omitted))
         skipped = {path for path in objects if is_client_file(path, HubKind.S3)}
         paths = _select([path for path in objects if path not in skipped], skipped, patterns)
@@ -160,7 +160,7 @@ def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, s
         # Compare only the selected files, because a training job may still be writing the others.
         before = {path: one for path, one in objects.items() if patterns.keeps(path)}
         if bucket.objects(patterns.keeps) != before:
-            raise HostFault("the folder changed while it was read; wait until its upload has ended")
+            raise HostError("the folder changed while it was read; wait until its upload has ended")
     return digests
 
 

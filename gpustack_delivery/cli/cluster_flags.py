@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 from gpustack_delivery.decisions.addresses import object_name_problem
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.kube.client import SERVICE_ACCOUNT, KubeClient, connect
 
@@ -36,15 +36,15 @@ def open_cluster(args: argparse.Namespace) -> tuple[KubeClient, str]:
     """Return a client of the cluster that the flags name, and the namespace to work in.
 
     Raises:
-        ConfigurationFault: a flag or the kubeconfig cannot be used.
+        ConfigurationError: a flag or the kubeconfig cannot be used.
     """
     if args.namespace is not None:
         problem = object_name_problem(args.namespace)
         if problem:
-            raise ConfigurationFault(f"--namespace {problem}")
+            raise ConfigurationError(f"--namespace {problem}")
     kubeconfig = kubeconfig_of(args)
     if args.context and not kubeconfig:
-        raise ConfigurationFault("--context needs a kubeconfig: name one with --kubeconfig")
+        raise ConfigurationError("--context needs a kubeconfig: name one with --kubeconfig")
     kube = connect(kubeconfig, context=args.context)
     return kube, args.namespace or kube.namespace
 

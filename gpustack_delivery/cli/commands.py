@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 from typing import Final, Protocol, cast
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.host.platforms import require_linux, require_posix
 from gpustack_delivery.terminal import Parser
 
@@ -102,7 +102,7 @@ def import_command(module: str) -> Command:
     """Import a command's module.
 
     Raises:
-        ConfigurationFault: a package that it needs is not installed, or is hidden by the user's.
+        ConfigurationError: a package that it needs is not installed, or is hidden by the user's.
     """
     try:
         return cast(Command, importlib.import_module(module))
@@ -110,13 +110,13 @@ def import_command(module: str) -> Command:
         package = (error.name or "").partition(".")[0]
         file = getattr(sys.modules.get(package), "__file__", None)
         if package in _PACKAGES and file and Path(file).resolve().parents[1] != _INSTALLED_IN:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{file} hides our package {package}: run this from another folder, "
                 "and without that one in PYTHONPATH"
             ) from error
         if (error.name or "").startswith(("gpustack_delivery", "emulator")):
             raise
-        raise ConfigurationFault(
+        raise ConfigurationError(
             f"this command needs the package {error.name}: in a checkout, run pip install '.[demo]'"
         ) from error
 
@@ -125,7 +125,7 @@ def load(name: str, program: str = PROGRAM) -> tuple[Command, Parser]:
     """Return a command and the parser of its flags.
 
     Raises:
-        ConfigurationFault: it needs another system, or a package that is not installed.
+        ConfigurationError: it needs another system, or a package that is not installed.
     """
     if name not in PORTABLE:
         require_linux("this command")

@@ -10,7 +10,7 @@ from typing import Final
 import shtab
 
 from gpustack_delivery.cli.commands import COMMANDS, PROGRAM, load
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.terminal import Parser, say
 
 EXAMPLES: Final = """\
@@ -35,7 +35,7 @@ def run(args: argparse.Namespace) -> int:
     commands = whole.add_subparsers()
     for name, (_, summary) in COMMANDS.items():
         parents = []
-        with suppress(ConfigurationFault):  # it cannot run here: complete only its name
+        with suppress(ConfigurationError):  # it cannot run here: complete only its name
             parents.append(load(name)[1])
         parser = commands.add_parser(
             name, help=summary, description=summary, parents=parents, add_help=False

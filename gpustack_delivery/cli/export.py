@@ -8,9 +8,9 @@ from pathlib import Path
 
 from gpustack_delivery.cli.locations import add_cache_root
 from gpustack_delivery.decisions.node.reporting import format_size
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.host.hashing import Hashing
-from gpustack_delivery.store.media.exporting import TreeRemoved, export_tree
+from gpustack_delivery.store.media.exporting import TreeRemovedError, export_tree
 from gpustack_delivery.store.media.format import write_medium
 from gpustack_delivery.store.selecting import select_digests
 from gpustack_delivery.terminal import non_empty
@@ -34,13 +34,13 @@ def run(args: argparse.Namespace) -> int:
     """Export the trees, and print a line for each on standard error.
 
     Raises:
-        ConfigurationFault: there is no such cache or no such tree.
-        HostFault: a tree is damaged, or the export cannot be written.
+        ConfigurationError: there is no such cache or no such tree.
+        HostError: a tree is damaged, or the export cannot be written.
     """
     root = Path(args.cache_root)
     digests = select_digests(root, args.digest)
     if not digests:
-        raise ConfigurationFault(f"nothing is published in {root}")
+        raise ConfigurationError(f"nothing is published in {root}")
     hashing = Hashing()
     try:
         with write_medium(args.target) as medium:
@@ -48,14 +48,14 @@ def run(args: argparse.Namespace) -> int:
                 try:
                     manifest = export_tree(root, digest, medium, hashing)
                     sys.stderr.write(f"exported {digest}, {format_size(manifest.size_bytes)}\n")
-                except TreeRemoved as fault:
+                except TreeRemovedError as fault:
                     if args.digest:
                         raise
                     sys.stderr.write(f"skipped: {fault}\n")
     except BrokenPipeError:
         raise
     except OSError as error:
-        raise HostFault(
+        raise HostError(
             f"the export to {args.target} has failed: {error.strerror or error}"
         ) from error
     return 0

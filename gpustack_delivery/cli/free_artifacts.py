@@ -11,14 +11,14 @@ import argparse
 from contextlib import closing, suppress
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import FINALIZER
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
-from gpustack_delivery.errors import Conflict, NotFound
+from gpustack_delivery.errors import ConflictError, NotFoundError
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.terminal import say
-from gpustack_delivery.vocabulary.artifact import FINALIZER
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 
 EXAMPLES: Final = """\
   gpustack-delivery free-artifacts              # in all namespaces, after an uninstall
@@ -44,26 +44,26 @@ def free(kube: Kube, namespace: str = "") -> int:
     """Remove the worker's finalizer in one namespace or in all; return how many artifacts had it.
 
     Raises:
-        ApiFault: the API server is unreachable or denies the request.
+        KubeError: the API server is unreachable or denies the request.
     """
     try:
         artifacts = [
             Metadata.from_wire(body) for body in list_all(kube, MODEL_ARTIFACTS, namespace)
         ]
-    except NotFound:
+    except NotFoundError:
         return 0  # the CRD is not installed
     return sum(_free(kube, artifact) for artifact in artifacts)
 
 
 def _free(kube: Kube, artifact: Metadata) -> bool:
     namespace, name = artifact.key
-    with suppress(NotFound):
+    with suppress(NotFoundError):
         while FINALIZER in artifact.finalizers:
             others = [other for other in artifact.finalizers if other != FINALIZER]
             change = {"finalizers": others, "resourceVersion": artifact.resource_version}
             try:
                 kube.merge_patch(MODEL_ARTIFACTS, name, {"metadata": change}, namespace)
                 return True
-            except Conflict:
+            except ConflictError:
                 artifact = Metadata.from_wire(kube.get(MODEL_ARTIFACTS, name, namespace))
     return False

@@ -15,12 +15,14 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.node_store import NodeModelStore, NodeStoreSpec, Watermarks
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, Json
 from gpustack_delivery.cli.cluster_flags import add_kubeconfig_argument, kubeconfig_of
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.settings import MAX_HIGH_PERCENT
-from gpustack_delivery.errors import ConfigurationFault, NotFound
+from gpustack_delivery.errors import ConfigurationError, NotFoundError
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.ports import Disk
@@ -37,8 +39,6 @@ from gpustack_delivery.store.planning import (
 from gpustack_delivery.store.selecting import published_digests, select_among
 from gpustack_delivery.store.trash import damaged_trees
 from gpustack_delivery.terminal import say, whole_number, write_data
-from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec, Watermarks
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, Json
 
 EXAMPLES: Final = """\
   gpustack-delivery gc --dry-run              # in the plugin's Pod
@@ -79,11 +79,11 @@ def run(args: argparse.Namespace) -> int:
     """Print what a collection would keep and remove, or delete models or partial downloads.
 
     Raises:
-        ConfigurationFault: a flag is missing, or the cache or the node's store cannot be read.
+        ConfigurationError: a flag is missing, or the cache or the node's store cannot be read.
     """
     actions = [args.dry_run, bool(args.remove), args.remove_partials is not None]
     if actions.count(True) != 1:
-        raise ConfigurationFault(
+        raise ConfigurationError(
             "give either --dry-run, to preview the plugin's collection, or --remove DIGEST, or "
             "--remove-partials"
         )
@@ -111,7 +111,7 @@ def _remove_trees(path: Path, args: argparse.Namespace) -> int:
     @cache
     def read_pins() -> frozenset[str]:
         if not args.node_name:
-            raise ConfigurationFault("name the Node with --node-name, so that its pins can be read")
+            raise ConfigurationError("name the Node with --node-name, so that its pins can be read")
         return frozenset(_node_spec(args).pinned)
 
     owner = OwnerClient(path, read_pins)
@@ -129,8 +129,8 @@ def _remove_partials(path: Path, named: Sequence[str], output: str) -> int:
     known = {*partial_digests(owner.root), *unfinished_imports(owner.root)}
     try:
         digests = sorted(select_among(known, named, "no such partial download"))
-    except ConfigurationFault as fault:
-        raise ConfigurationFault(f"--remove-partials: {fault}; --dry-run lists them") from None
+    except ConfigurationError as fault:
+        raise ConfigurationError(f"--remove-partials: {fault}; --dry-run lists them") from None
     verdicts = [one for digest in digests for one in owner.ask(RemovePartial(digest)).verdicts]
     _show_removals(verdicts, output)
     return int(bool(named) and not all(verdict.removed for verdict in verdicts))
@@ -149,7 +149,7 @@ def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermar
     if args.high and args.low and not args.node_name:
         return _checked(args.high, args.low), frozenset()
     if not args.node_name:
-        raise ConfigurationFault("name the Node with --node-name, or both --high and --low")
+        raise ConfigurationError("name the Node with --node-name, or both --high and --low")
     spec = _node_spec(args)
     found = effective_watermarks(spec, disk, Path(args.kubelet_dir), Path(args.cache_root))
     high = args.high or found.high_percent
@@ -160,19 +160,19 @@ def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermar
 def _node_spec(args: argparse.Namespace) -> NodeStoreSpec:
     problem = object_name_problem(args.node_name)
     if problem:
-        raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
+        raise ConfigurationError(f"--node-name {problem}: {args.node_name!r}")
     kube = connect(kubeconfig_of(args))
     try:
         return NodeModelStore.from_wire(kube.get(NODE_MODEL_STORES, args.node_name)).spec
-    except NotFound:
-        raise ConfigurationFault(f"there is no NodeModelStore {args.node_name}") from None
+    except NotFoundError:
+        raise ConfigurationError(f"there is no NodeModelStore {args.node_name}") from None
     finally:
         kube.close()
 
 
 def _checked(high: int, low: int) -> Watermarks:
     if low >= high:
-        raise ConfigurationFault(f"--low must be less than --high: {low} and {high}")
+        raise ConfigurationError(f"--low must be less than --high: {low} and {high}")
     return Watermarks(high, low)
 
 

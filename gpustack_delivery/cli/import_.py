@@ -10,7 +10,7 @@ import argparse
 from pathlib import Path
 
 from gpustack_delivery.cli.locations import add_cache_root
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.store.media.importing import Importer
 from gpustack_delivery.store.media.reading import read_medium
@@ -36,8 +36,8 @@ def run(args: argparse.Namespace) -> int:
     """Import the intact trees, and print the result for each tree.
 
     Raises:
-        ConfigurationFault: there is no cache or no export, or the archive ends too early.
-        HostFault: the cache or the export cannot be used.
+        ConfigurationError: there is no cache or no export, or the archive ends too early.
+        HostError: the cache or the export cannot be used.
     """
     path = Path(args.cache_root)
     disk = KernelDisk()
@@ -60,5 +60,5 @@ def run(args: argparse.Namespace) -> int:
             importer.run(medium, report)
     except OSError as error:
         message = f"the import of {args.source} has failed: {error.strerror or error}"
-        raise HostFault(message) from error
+        raise HostError(message) from error
     return 1 if any(problems) else 0

@@ -14,6 +14,18 @@ from contextlib import closing, suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Final, TypeVar
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.node_store import ModelState, NodeModelStore
+from gpustack_delivery.api_types.prefetch import ModelPrefetch
+from gpustack_delivery.api_types.resources import (
+    DRIVER_NAME,
+    MODEL_ARTIFACTS,
+    MODEL_PREFETCHES,
+    NODE_MODEL_STORES,
+    PODS,
+    Json,
+    Resource,
+)
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.other_volumes import OtherVolumes
@@ -31,23 +43,11 @@ from gpustack_delivery.decisions.inventory import (
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME, volumes_are_mounted
-from gpustack_delivery.errors import ApiFault, ConfigurationFault, Forbidden, NotFound
+from gpustack_delivery.errors import ConfigurationError, ForbiddenError, KubeError, NotFoundError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.terminal import say, table_lines, write_data, write_table
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.node_store import ModelState, NodeModelStore
-from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
-from gpustack_delivery.vocabulary.resources import (
-    DRIVER_NAME,
-    MODEL_ARTIFACTS,
-    MODEL_PREFETCHES,
-    NODE_MODEL_STORES,
-    PODS,
-    Json,
-    Resource,
-)
 
 EXAMPLES: Final = """\
   gpustack-delivery models -n team-a       # a namespace's models, their nodes and Pods
@@ -140,11 +140,11 @@ def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
     """
     objects = ClusterObjects(kube)
     registered = down = plugins = None
-    with suppress(Forbidden):
+    with suppress(ForbiddenError):
         registered = objects.registered
-    with suppress(Forbidden):
+    with suppress(ForbiddenError):
         down = objects.down
-    with suppress(Forbidden):
+    with suppress(ForbiddenError):
         plugins = objects.plugins
     by_name = {store.metadata.name: store for store in stores}
     judged = judge_nodes(by_name, registered, down, plugins, SystemClock().now())
@@ -159,15 +159,15 @@ def _is_unused(copy: NodeCopy) -> bool:
 def _artifacts(kube: Kube, namespace: str) -> list[ModelArtifact]:
     try:
         return [ModelArtifact.from_wire(one) for one in list_all(kube, MODEL_ARTIFACTS, namespace)]
-    except Forbidden:
+    except ForbiddenError:
         if namespace:
             where = f"the namespace {namespace}"
         else:
             where = "all namespaces"
         message = f"you may not list ModelArtifacts in {where}: name one of yours with -n"
-        raise ApiFault(message) from None
-    except NotFound:
-        raise ConfigurationFault("this cluster has no ModelArtifacts: install the chart") from None
+        raise KubeError(message) from None
+    except NotFoundError:
+        raise ConfigurationError("this cluster has no ModelArtifacts: install the chart") from None
 
 
 def _visible(
@@ -180,7 +180,7 @@ def _visible(
     try:
         found = list_all(kube, kind, namespace)
         return [read(one) for one in found if kind != PODS or _may_use_a_model(one)]
-    except Forbidden:
+    except ForbiddenError:
         _note(f"You may not list {kind.kind} objects: {_CONSEQUENCES[kind]}.")
         return None
 

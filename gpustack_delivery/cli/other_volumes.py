@@ -13,16 +13,16 @@ from dataclasses import dataclass
 from functools import cache, cached_property, partial
 from typing import Final
 
+from gpustack_delivery.api_types.resources import CLAIMS, DRIVER_NAME, Json, Resource
 from gpustack_delivery.decisions.pods.claims import claim_name, claimed
 from gpustack_delivery.decisions.pods.volumes import (
     ATTRIBUTE_NAME,
     VolumeAttributes,
     read_attributes,
 )
-from gpustack_delivery.errors import Forbidden, NotFound
+from gpustack_delivery.errors import ForbiddenError, NotFoundError
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import CLAIMS, DRIVER_NAME, Json, Resource
 
 _VOLUMES: Final = Resource("", "v1", "persistentvolumes", "PersistentVolume", namespaced=False)
 _CLASSES: Final = Resource(
@@ -61,7 +61,7 @@ class OtherVolumes:
     def of(self, pod: Json) -> Iterator[UnmountableVolume]:
         """Yield the volumes that cannot mount, for a Pod that is still waiting for them."""
         for volume in pod["spec"].get("volumes") or ():
-            with suppress(Forbidden):
+            with suppress(ForbiddenError):
                 unmountable = _other_driver(volume) or self._of_claim(pod["metadata"], volume)
                 if unmountable:
                     yield unmountable
@@ -104,7 +104,7 @@ class OtherVolumes:
         return self._ours(_CLASSES, lambda one: one.get("provisioner"))
 
     def _ours(self, kind: Resource, driver: Callable[[Json], object]) -> dict[str, Json]:
-        with suppress(Forbidden, NotFound):
+        with suppress(ForbiddenError, NotFoundError):
             found = list_all(self._kube, kind)
             return {one["metadata"]["name"]: one for one in found if driver(one) == DRIVER_NAME}
         return {}

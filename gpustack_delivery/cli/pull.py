@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import Manifest, is_digest
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.causes import OF_COMMAND, with_remedy
 from gpustack_delivery.cli.revisions import (
     Revision,
@@ -35,15 +37,15 @@ from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Source
 from gpustack_delivery.errors import (
-    AttemptFault,
-    ConfigurationFault,
+    AttemptError,
+    ConfigurationError,
     DeliveryError,
-    DiskFault,
+    DiskError,
     FailureReason,
-    HostFault,
-    HubFault,
+    HostError,
     ResolutionReason,
-    as_host_fault,
+    SourceError,
+    as_host_error,
 )
 from gpustack_delivery.file_kinds import ARCHIVE_ENDINGS
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
@@ -66,8 +68,6 @@ from gpustack_delivery.store.media.plain_folders import (
 )
 from gpustack_delivery.store.workers import Workers
 from gpustack_delivery.terminal import Progress, add_output_argument, non_empty, whole_number
-from gpustack_delivery.vocabulary.manifest import Manifest, is_digest
-from gpustack_delivery.vocabulary.node_store import ByteSource
 
 _SHOW_SECONDS: Final = 0.25
 
@@ -146,15 +146,15 @@ def run(args: argparse.Namespace) -> int:
             if commit and (args.expected_digest or _names_commit(args.source, commit)):
                 remember(folder, request, commit, manifest, workers)
             download.show(Stage.READY, download.summary(manifest))
-    except HubFault:
+    except SourceError:
         if download.not_reused:
             warn(f"the source is needed for {download.not_reused}")
         raise
-    except DiskFault as fault:
+    except DiskError as fault:
         raise _unwritable(folder, fault) from fault
-    except AttemptFault as fault:
+    except AttemptError as fault:
         raise _download_failed(fault, source.sent) from fault
-    except HostFault as fault:
+    except HostError as fault:
         if isinstance(fault.__cause__, OSError):  # a failed sync, whose message speaks of a node
             raise _unwritable(folder, fault) from fault
         raise
@@ -170,14 +170,14 @@ def _names_commit(source: str, commit: str) -> bool:
     return source.lower().endswith(f"@{commit}")
 
 
-def _download_failed(fault: AttemptFault, credential_note: str) -> HostFault:
+def _download_failed(fault: AttemptError, credential_note: str) -> HostError:
     why = str(fault)
     if fault.detail:
         why += f" ({fault.detail})"
     if fault.reason is FailureReason.ACCESS_DENIED:
         why += credential_note
     why = with_remedy(why, fault.cause, OF_COMMAND)
-    return HostFault(f"{why}; what has arrived is kept for the next run")
+    return HostError(f"{why}; what has arrived is kept for the next run")
 
 
 class _RequestedSource:
@@ -189,7 +189,7 @@ class _RequestedSource:
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args
         self._listed: tuple[Revision, Manifest] | None = None
-        self._fault: HubFault | None = None
+        self._fault: SourceError | None = None
         self.sent = ""
 
     def listing(self, digest: str | None) -> tuple[Revision, Manifest]:
@@ -198,7 +198,7 @@ class _RequestedSource:
         if self._listed is None:
             try:
                 revision = list_revision(self._args, folders=False)
-            except HubFault as fault:
+            except SourceError as fault:
                 self._fault = fault
                 raise
             self._listed = revision, select(self._args, revision.entries, revision.paths)
@@ -207,7 +207,7 @@ class _RequestedSource:
         found = manifest.digest
         if digest is not None and digest != found:
             message = f"the files of {self._args.source} have an unexpected digest, {found}"
-            raise HubFault(ResolutionReason.DIGEST_MISMATCH, message)
+            raise SourceError(ResolutionReason.DIGEST_MISMATCH, message)
         return self._listed
 
 
@@ -280,11 +280,11 @@ def _hash_folder(folder: Path, args: argparse.Namespace) -> Manifest:
         return Manifest.of(entries)
 
 
-def _unwritable(folder: Path, error: BaseException) -> HostFault:
+def _unwritable(folder: Path, error: BaseException) -> HostError:
     while not isinstance(error, OSError) and error.__cause__:
         error = error.__cause__
     why = getattr(error, "strerror", None) or error
-    return HostFault(f"{folder} cannot be written: {why}")
+    return HostError(f"{folder} cannot be written: {why}")
 
 
 class _Download:
@@ -397,12 +397,12 @@ def _folder(text: str, *, medium: bool) -> Path:
     folder = Path(text)
     try:
         if "://" in text:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{text!r} is a URL: pull into a local folder, and upload that"
             )
         layout = folder / "layout"
         if is_file(layout) and layout.read_bytes() == LAYOUT:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{text!r} is the plugin's cache: pull with --medium elsewhere, and import that"
             )
         if is_dir(folder):
@@ -410,16 +410,16 @@ def _folder(text: str, *, medium: bool) -> Path:
                 check_target(folder)
             return folder
         if text == "-" or text.lower().endswith(ARCHIVE_ENDINGS):
-            raise ConfigurationFault(f"{text!r} names an archive: pull into a folder, and tar that")
+            raise ConfigurationError(f"{text!r} names an archive: pull into a folder, and tar that")
         if lexists(folder):
-            raise ConfigurationFault(f"{text!r} is not a folder")
+            raise ConfigurationError(f"{text!r} is not a folder")
     except OSError as error:
-        raise ConfigurationFault(f"{text!r} cannot be accessed: {error.strerror}") from None
+        raise ConfigurationError(f"{text!r} cannot be accessed: {error.strerror}") from None
     return folder
 
 
 def _check_reused(reused: Path, target: Path) -> None:
-    with as_host_fault(f"{str(reused)!r} cannot be read"):
+    with as_host_error(f"{str(reused)!r} cannot be read"):
         # An earlier run of the same command may have made the target an export.
         if not (is_dir(reused) and is_dir(target) and reused.samefile(target)):
             check_folder(reused)

@@ -11,6 +11,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.cli.source_urls import (
     ENDPOINT_HELP,
     read_ca_file,
@@ -27,7 +31,7 @@ from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_wei
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.decisions.pasted_addresses import read_pasted
 from gpustack_delivery.decisions.settings import HUGGING_FACE_ENDPOINT, MODEL_SCOPE_ENDPOINT
-from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
+from gpustack_delivery.errors import ConfigurationError, ResolutionReason, SourceError
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.redaction import Token, redacted_url
 from gpustack_delivery.sources.checksums import check_complete
@@ -37,10 +41,6 @@ from gpustack_delivery.terminal import (
     say,
     write_data,
 )
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
-from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.worker.hubs import open_hub
 
 _HUBS: Final = {"huggingface": HubKind.HUGGING_FACE, "modelscope": HubKind.MODEL_SCOPE}
@@ -151,14 +151,14 @@ def list_revision(args: argparse.Namespace, *, folders: bool) -> Revision:
         folders: whether the command also accepts a local folder, which changes the error messages.
 
     Raises:
-        ConfigurationFault: the flags name no source.
-        HubFault: the source refuses, or cannot be reached.
+        ConfigurationError: the flags name no source.
+        SourceError: the source refuses, or cannot be reached.
     """
     found = read_source_url(args.source, args.endpoint, os.environ, args.checksums)
     if found is None:
         return _list_repository(args, folders=folders)
     if args.hub:
-        raise ConfigurationFault(f"--hub is for model hubs, but {args.source!r} names its own kind")
+        raise ConfigurationError(f"--hub is for model hubs, but {args.source!r} names its own kind")
     patterns_of(args)
     source = found.source
     with found.explaining_denials():
@@ -189,7 +189,7 @@ def select(
     if unused:
         sys.stderr.write(f"{one_line(unused)}\n")
     if not entries:
-        raise ConfigurationFault(f"{args.source!r} holds no file that the patterns keep")
+        raise ConfigurationError(f"{args.source!r} holds no file that the patterns keep")
     return Manifest.of(entries)
 
 
@@ -256,7 +256,7 @@ def _exists(source: str) -> bool:
     try:
         return exists(Path(source))
     except OSError as error:
-        raise ConfigurationFault(f"{source!r} cannot be accessed: {error.strerror}") from None
+        raise ConfigurationError(f"{source!r} cannot be accessed: {error.strerror}") from None
 
 
 def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
@@ -267,15 +267,15 @@ def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
     repository, at, revision = args.source.partition("@")
     if not is_repository(repository):
         if folders and hub_flag and _exists(args.source):
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{hub_flag} is for hubs, but {args.source!r} is a local folder: omit {hub_flag} "
                 "to read the folder, or name a repository such as OWNER/NAME"
             )
-        raise ConfigurationFault(
+        raise ConfigurationError(
             _why_no_repository(args.source, kind, could_be_folder=could_be_folder)
         )
     if at and not revision:
-        raise ConfigurationFault(f"{args.source!r} names no revision after its @")
+        raise ConfigurationError(f"{args.source!r} names no revision after its @")
     revision = revision or kind.default_revision
     _validate(repository, revision, args)
     login = read_login(kind, os.environ)
@@ -283,18 +283,18 @@ def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
     access = _access(kind, args.endpoint)
     try:
         found = _list(kind, access, repository, revision, login.token, args)
-    except HubFault as fault:
+    except SourceError as fault:
         message = _describe_failure(fault, access.endpoint(kind), repository)
         if fault.reason is ResolutionReason.ACCESS_DENIED:
             message += sent
         # A mistyped folder looks like a repository without an owner, such as gpt2.
         if could_be_folder and "/" not in repository:
             message += _NOT_A_FOLDER.format(args.source)
-        raise HubFault(fault.reason, message).because(fault.cause) from None
+        raise SourceError(fault.reason, message).because(fault.cause) from None
     return replace(found, sent=sent)
 
 
-def _describe_failure(fault: HubFault, endpoint: str, repository: str) -> str:
+def _describe_failure(fault: SourceError, endpoint: str, repository: str) -> str:
     server = redacted_url(endpoint)
     if fault.host not in server:  # a redirect has led to another host
         server = fault.host
@@ -335,14 +335,14 @@ def _validate(repository: str, revision: str, args: argparse.Namespace) -> None:
     for denial in validate_artifact(spec, image_volumes=False):
         flag = next(name for field, name in _FIELDS.items() if field in denial.field)
         flag = flag or f"the revision of {args.source!r}"
-        raise ConfigurationFault(f"{flag} {denial.message}")
+        raise ConfigurationError(f"{flag} {denial.message}")
 
 
 def _access(kind: HubKind, endpoint: str) -> HubAccess:
     if endpoint:
         problem = endpoint_problem(endpoint)
         if problem:
-            raise ConfigurationFault(f"--endpoint {problem}")
+            raise ConfigurationError(f"--endpoint {problem}")
     url = endpoint or read_endpoint(kind, os.environ)
     named = {kind: url} if url else {}
     return HubAccess(

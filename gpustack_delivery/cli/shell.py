@@ -1,6 +1,6 @@
 """Builds the commands that an administrator pastes into a shell.
 
-Their arguments come from the cluster, and some from tenants. A `Problem` takes only the type
+Their arguments come from the cluster, and some from tenants. A `ProblemError` takes only the type
 `Command`, so the type checker finds a command that was not built here.
 """
 

@@ -11,16 +11,16 @@ import re
 from contextlib import closing
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import ATTRIBUTE_DIGEST, RESOLVED, ModelArtifact
+from gpustack_delivery.api_types.conditions import find
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.pods.consuming import mounted
 from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME
-from gpustack_delivery.errors import ConfigurationFault, NotFound
+from gpustack_delivery.errors import ConfigurationError, NotFoundError
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.terminal import add_output_argument, write_data
-from gpustack_delivery.vocabulary.artifact import ATTRIBUTE_DIGEST, RESOLVED, ModelArtifact
-from gpustack_delivery.vocabulary.conditions import find
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 
 # A volume's name is a DNS label.
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -51,9 +51,9 @@ def run(args: argparse.Namespace) -> int:
     """Print the volume, by default as YAML."""
     problem = object_name_problem(args.artifact)
     if problem:
-        raise ConfigurationFault(f"ARTIFACT {problem}")
+        raise ConfigurationError(f"ARTIFACT {problem}")
     if not _LABEL.fullmatch(args.name):
-        raise ConfigurationFault(
+        raise ConfigurationError(
             "--name must be a volume's name: at most 63 lowercase letters, digits and '-'"
         )
     kube, namespace = open_cluster(args)
@@ -73,13 +73,13 @@ def find_mountable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
     """Return an artifact that a Pod may mount.
 
     Raises:
-        ConfigurationFault: there is none of that name, or it is not resolved.
-        ApiFault: the API server is unreachable or denies the request.
+        ConfigurationError: there is none of that name, or it is not resolved.
+        KubeError: the API server is unreachable or denies the request.
     """
     try:
         artifact = ModelArtifact.from_wire(kube.get(MODEL_ARTIFACTS, name, namespace))
-    except NotFound:
-        raise ConfigurationFault(
+    except NotFoundError:
+        raise ConfigurationError(
             f"there is no ModelArtifact {name} in the namespace {namespace}"
         ) from None
     if not artifact.status.is_resolved:
@@ -87,5 +87,5 @@ def find_mountable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
         detail = "Resolving"
         if condition:
             detail = ": ".join(filter(None, (condition.reason, condition.message)))
-        raise ConfigurationFault(f"the ModelArtifact {name} is not resolved: {detail}")
+        raise ConfigurationError(f"the ModelArtifact {name} is not resolved: {detail}")
     return artifact

@@ -12,8 +12,8 @@ import re
 from typing import Final
 from urllib.parse import urlsplit
 
-from gpustack_delivery.vocabulary.sources import HOST_ALIASES, containers
-from gpustack_delivery.vocabulary.sources.buckets import GOOGLE_STORAGE, Folder
+from gpustack_delivery.api_types.sources import HOST_ALIASES, containers
+from gpustack_delivery.api_types.sources.buckets import GOOGLE_STORAGE, Folder
 
 # The host names of the public hubs, each with its canonical endpoint.
 PUBLIC_HUBS: Final = {

@@ -14,9 +14,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from gpustack_delivery.api_types.sources.buckets import ENDPOINT_NAME
+from gpustack_delivery.api_types.sources.containers import account_at
 from gpustack_delivery.decisions.addresses import endpoint_problem
-from gpustack_delivery.vocabulary.sources.buckets import ENDPOINT_NAME
-from gpustack_delivery.vocabulary.sources.containers import account_at
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,11 +13,9 @@ from enum import StrEnum
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.artifacts.fallback import is_fallback
-from gpustack_delivery.decisions.node.reporting import is_list_full, reports_cache_failure
-from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus
-from gpustack_delivery.vocabulary.conditions import TRUE, UNKNOWN, find, holds
-from gpustack_delivery.vocabulary.node_store import (
+from gpustack_delivery.api_types.artifact import DEGRADED, ArtifactStatus
+from gpustack_delivery.api_types.conditions import TRUE, UNKNOWN, find, holds
+from gpustack_delivery.api_types.node_store import (
     CAPACITY_LOW,
     MODELS_DAMAGED,
     READY,
@@ -26,7 +24,9 @@ from gpustack_delivery.vocabulary.node_store import (
     NodeModelStore,
     OutageRecord,
 )
-from gpustack_delivery.vocabulary.plugin_pods import PluginPod
+from gpustack_delivery.api_types.plugin_pods import PluginPod
+from gpustack_delivery.decisions.artifacts.fallback import is_fallback
+from gpustack_delivery.decisions.node.reporting import is_list_full, reports_cache_failure
 
 # These reasons are stored in an annotation and compared as a whole, so their wording must stay.
 UNREPORTED: Final = "its plugin has not reported yet"

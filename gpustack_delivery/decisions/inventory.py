@@ -11,12 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from gpustack_delivery.decisions.pods.volumes import (
-    model_volumes,
-    used_model_volumes,
-    volumes_are_mounted,
-)
-from gpustack_delivery.vocabulary.artifact import (
+from gpustack_delivery.api_types.artifact import (
     DEGRADED,
     RESOLVED,
     ClaimSource,
@@ -24,10 +19,15 @@ from gpustack_delivery.vocabulary.artifact import (
     ModelArtifact,
     NodeCounts,
 )
-from gpustack_delivery.vocabulary.conditions import find, holds
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState, NodeModelStore
-from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH, ModelPrefetch
-from gpustack_delivery.vocabulary.sources.kinds import HubSource
+from gpustack_delivery.api_types.conditions import find, holds
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
+from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH, ModelPrefetch
+from gpustack_delivery.api_types.sources.kinds import HubSource
+from gpustack_delivery.decisions.pods.volumes import (
+    model_volumes,
+    used_model_volumes,
+    volumes_are_mounted,
+)
 
 
 @dataclass(frozen=True, slots=True)

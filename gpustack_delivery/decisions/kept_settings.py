@@ -29,9 +29,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Self
 
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.settings import Group, check, effective, implausible_values
-from gpustack_delivery.vocabulary.sources import HubKind
 
 PROTECTIONS: Final = {one.name: one for one in settings.SETTINGS if one.group is Group.PROTECTION}
 STRICT_BY_DEFAULT: Final = {

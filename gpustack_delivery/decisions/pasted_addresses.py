@@ -15,10 +15,10 @@ from typing import Final
 from unicodedata import normalize
 from urllib.parse import parse_qsl, unquote
 
+from gpustack_delivery.api_types.patterns import pattern_for
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions.addresses import PUBLIC_HUBS, PUNCTUATION, is_repository
 from gpustack_delivery.decisions.messages import quoted
-from gpustack_delivery.vocabulary.patterns import pattern_for
-from gpustack_delivery.vocabulary.sources import HubKind
 
 _MAX_LENGTH: Final = 2048
 # Undoes the typographic substitutions of word processors, chats and web pages.

@@ -8,6 +8,9 @@ from enum import Enum, auto
 from pathlib import PurePosixPath
 from typing import Any, Final
 
+from gpustack_delivery.api_types import prefetch as prefetches
+from gpustack_delivery.api_types.artifact import DEGRADED, RESOLVED, ModelArtifact, NodeCounts
+from gpustack_delivery.api_types.conditions import TRUE, Condition, find, holds
 from gpustack_delivery.decisions.authorization import (
     AccessType,
     KubeletDirectory,
@@ -16,10 +19,7 @@ from gpustack_delivery.decisions.authorization import (
 )
 from gpustack_delivery.decisions.messages import count
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
-from gpustack_delivery.errors import Refused, ResolutionReason
-from gpustack_delivery.vocabulary import prefetch as prefetches
-from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ModelArtifact, NodeCounts
-from gpustack_delivery.vocabulary.conditions import TRUE, Condition, find, holds
+from gpustack_delivery.errors import RefusedError, ResolutionReason
 
 # Waiting does not help with these reasons: the spec is immutable, so only a change at the hub could
 # clear them.
@@ -74,7 +74,7 @@ def refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str | N
     )
     try:
         authorize(request, _ANY_KUBELET, artifact)
-    except Refused as refused:
+    except RefusedError as refused:
         return str(refused)
     return None
 

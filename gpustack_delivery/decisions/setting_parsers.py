@@ -11,6 +11,10 @@ from collections.abc import Callable
 from typing import Final
 from urllib.parse import urlsplit
 
+from gpustack_delivery.api_types import quantity
+from gpustack_delivery.api_types.duration import parse_duration
+from gpustack_delivery.api_types.no_proxy import read_hosts
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions.addresses import (
     PUBLIC_HUBS,
     endpoint_problem,
@@ -20,10 +24,6 @@ from gpustack_delivery.decisions.addresses import (
     proxy_problem,
 )
 from gpustack_delivery.decisions.endpoints import read_endpoints
-from gpustack_delivery.vocabulary import quantity
-from gpustack_delivery.vocabulary.duration import parse_duration
-from gpustack_delivery.vocabulary.no_proxy import read_hosts
-from gpustack_delivery.vocabulary.sources import HubKind
 
 MIN_INTERVAL_SECONDS: Final = 60.0
 _MAX_BYTES: Final = 2**63 - 1

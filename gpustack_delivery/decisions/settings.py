@@ -19,10 +19,10 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions import setting_parsers as parsers
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.signatures.policy import parse_policy
-from gpustack_delivery.vocabulary.sources import HubKind
 
 SECRET_NAME: Final = "gpustack-settings"  # noqa: S105 - an object's name
 NODE_DELIVERY: Final = "Node"
@@ -391,12 +391,12 @@ def check_seeds(environment: Mapping[str, str]) -> None:
     Rule: OP-SET-02.
 
     Raises:
-        ConfigurationFault: a seed is invalid; the message names the variable and the check.
+        ConfigurationError: a seed is invalid; the message names the variable and the check.
     """
     faults = check(effective({}, environment))
     for setting in SETTINGS:
         if setting.name in faults:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{setting.seed_variable} (the seed of the Setting {setting.name}) "
                 f"{faults[setting.name]}"
             )

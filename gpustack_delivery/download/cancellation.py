@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.net.open_requests import OpenRequest, tracked_by
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import ClockEvent
@@ -64,10 +64,10 @@ class Cancellation:
             cancelled.wait(seconds)
 
     def sleep(self, clock: Clock, seconds: float) -> None:
-        """Like `pause`, but raise `AttemptFault` if the attempt is cancelled."""
+        """Like `pause`, but raise `AttemptError` if the attempt is cancelled."""
         self.pause(clock, seconds)
         if self._requested:
-            raise AttemptFault(FailureReason.CANCELED)
+            raise AttemptError(FailureReason.CANCELED)
 
     @contextmanager
     def aborts_requests(self) -> Iterator[None]:

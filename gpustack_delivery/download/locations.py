@@ -26,10 +26,10 @@ from gpustack_delivery.causes import Cause
 from gpustack_delivery.download.responses import (
     CONTENT,
     NO_RANGES,
-    RetryableFailure,
+    RetryableError,
     failure_of,
 )
-from gpustack_delivery.net.http import HttpResponse, OpenRequest, ResponseStream, TransportFault
+from gpustack_delivery.net.http import HttpResponse, OpenRequest, ResponseStream, TransportError
 from gpustack_delivery.net.redirects import same_origin
 
 SMALL_FILE_BYTES: Final = 16 << 20
@@ -97,8 +97,8 @@ class FileLocation:
         Rule: NS-DL-10.
 
         Raises:
-            TransportFault: no response arrived.
-            RetryableFailure, AttemptFault: the hub responded with an error instead of a location.
+            TransportError: no response arrived.
+            RetryableError, AttemptError: the hub responded with an error instead of a location.
         """
         known = self._address
         address = self._find(requests)
@@ -132,7 +132,7 @@ class FileLocation:
                     raise self._failure
                 try:
                     self._move(address, self._ask(requests, address))
-                except (TransportFault, RetryableFailure) as failure:
+                except (TransportError, RetryableError) as failure:
                     if not requests.open_request.aborted:  # an abort is not the hub's failure
                         self._failure = failure
                     raise
@@ -144,7 +144,7 @@ class FileLocation:
         with open_request.waking(self._wake), self._changed:
             self._changed.wait_for(lambda: open_request.aborted or not self._asking)
             if open_request.aborted:
-                raise TransportFault(Cause.BROKEN)
+                raise TransportError(Cause.BROKEN)
             self._asking = True
         try:
             yield

@@ -23,7 +23,7 @@ from gpustack_delivery.download.plan import RunningRequest
 from gpustack_delivery.download.responses import lost, mismatch
 from gpustack_delivery.download.source import Body
 from gpustack_delivery.download.transfer import Transfer
-from gpustack_delivery.net.http import TransportFault
+from gpustack_delivery.net.http import TransportError
 from gpustack_delivery.ports import Clock
 
 PIECE_SECONDS: Final = 0.5
@@ -46,9 +46,9 @@ class Reading:
         """Send the request and read its range. `request.position` says how far it got.
 
         Raises:
-            RetryableFailure: the request failed, and a retry may succeed.
-            AttemptFault: the source denies access or has a different file, or the disk has failed.
-            TransferAborted: the request was aborted while it waited for bandwidth.
+            RetryableError: the request failed, and a retry may succeed.
+            AttemptError: the source denies access or has a different file, or the disk has failed.
+            TransferAbortedError: the request was aborted while it waited for bandwidth.
         """
         request = self.request
         host = route = ""
@@ -63,7 +63,7 @@ class Reading:
                 while request.position < request.end:
                     self._read_piece(body)
                 self.transfer.completed(request)
-        except TransportFault as fault:
+        except TransportError as fault:
             raise lost(fault, host, route, stalled=request.stalled) from None
 
     def _skip(self, body: Body, size_bytes: int) -> None:
@@ -141,7 +141,7 @@ class Reading:
             found = request.read_bytes
             size = request.wanted.entry.size_bytes
             return mismatch(f"the source's file has {found} bytes in place of {size}")
-        return TransportFault(Cause.CUT_SHORT)
+        return TransportError(Cause.CUT_SHORT)
 
     def _pause_timers(self) -> None:
         """Pause the stall timeout and the speed measurement while the node delays the request."""

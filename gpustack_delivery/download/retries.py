@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.download.plan import RunningRequest
-from gpustack_delivery.download.responses import RetryableFailure
+from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.vocabulary.wire import format_time
 
 LONG_PAUSE_SECONDS: Final = 10.0
 """The longest retry pause of our own. A longer one was requested by the source, and is reported."""
@@ -39,7 +39,7 @@ class RetryPauses:
     _reported_why: str = ""
     _reported_until: float = -inf
 
-    def schedule(self, request: RunningRequest, failure: RetryableFailure, failures: int) -> float:
+    def schedule(self, request: RunningRequest, failure: RetryableError, failures: int) -> float:
         """Return when to retry a range, and report the wait if it is long."""
         jitter = random.uniform(0.5, 1.0)  # noqa: S311 - spreads retries, guards nothing
         pause = max(min(failures, LONG_PAUSE_SECONDS) * jitter, failure.retry_after_seconds)

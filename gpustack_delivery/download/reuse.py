@@ -36,16 +36,16 @@ from operator import call
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.store.checks.comparing import compare_folder
 from gpustack_delivery.store.files import open_nofollow
 from gpustack_delivery.store.ingest import Ingest
-from gpustack_delivery.store.sealed import DamagedCopy
+from gpustack_delivery.store.sealed import DamagedCopyError
 from gpustack_delivery.store.sharing import SMALL_BYTES, Content, Copy
 from gpustack_delivery.store.trees import Trees
 from gpustack_delivery.store.workers import HASHERS, Task
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 SAMPLE_BYTES: Final = SMALL_BYTES
 """The size of the range that proves access. A file that is no larger is simply downloaded."""
@@ -77,7 +77,7 @@ class AccessProofs:
         begin = secrets.randbelow(entry.size_bytes - SAMPLE_BYTES)
         try:
             return begin, self.sample(entry, begin, begin + SAMPLE_BYTES)
-        except AttemptFault as fault:
+        except AttemptError as fault:
             if fault.reason is not FailureReason.INTEGRITY_MISMATCH:  # a mismatch affects one file
                 self.hub_failed = True
             return None
@@ -101,8 +101,8 @@ def reuse_files(
         hashed: is called with the size of each piece of a file that is shared or copied.
 
     Raises:
-        AttemptFault: `Canceled`, a failure of the disk, or whatever `reserve` raises.
-        HostFault: a damaged tree cannot be removed.
+        AttemptError: `Canceled`, a failure of the disk, or whatever `reserve` raises.
+        HostError: a damaged tree cannot be removed.
     """
     # Cached, because it is called for every reused file before publishing, and reads every tree.
     saw_damage = cache(trees.watch_damage())
@@ -145,7 +145,7 @@ class _Reuse:
 
     def salvage(self, entry: ManifestEntry, copy: Copy) -> None:
         """Link an intact file from the damaged tree being replaced, or queue it for copying."""
-        with suppress(DamagedCopy):
+        with suppress(DamagedCopyError):
             if not self.ingest.reuse(entry, copy, self.hashed, self.saw_damage):
                 self.unshared.append((entry, copy))
 
@@ -187,7 +187,7 @@ class _Reuse:
         marker = self.trees.marker(copy.tree)
         try:
             return self.ingest.reuse(entry, copy, self.hashed, self.saw_damage)
-        except DamagedCopy as damage:
+        except DamagedCopyError as damage:
             if marker:
                 self.trees.discard_damaged(marker, str(damage), entry)
             return False
@@ -196,7 +196,7 @@ class _Reuse:
 def _run(tasks: Iterable[Task], cancelled: Callable[[], bool]) -> None:
     in_parallel(call, tasks, threads=_THREADS, stop=cancelled)
     if cancelled():
-        raise AttemptFault(FailureReason.CANCELED)
+        raise AttemptError(FailureReason.CANCELED)
 
 
 def _read_sample(path: Path, begin: int) -> bytes | None:

@@ -17,18 +17,18 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.download.cancellation import Cancellation
-from gpustack_delivery.download.limits import TransferAborted
-from gpustack_delivery.download.responses import RetryableFailure, lost
+from gpustack_delivery.download.limits import TransferAbortedError
+from gpustack_delivery.download.responses import RetryableError, lost
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Source, Wanted
 from gpustack_delivery.download.turns import StreamUser
-from gpustack_delivery.errors import AttemptFault, FailureReason
-from gpustack_delivery.net.http import TransportFault
+from gpustack_delivery.errors import AttemptError, FailureReason
+from gpustack_delivery.net.http import TransportError
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ingest import Ingest
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 _LIMIT_BYTES: Final = 1 << 20
 """The largest file that is sampled from a hub that ignores ranges, and sends it from its start."""
@@ -56,7 +56,7 @@ class Sampler:
         """Return a file's bytes from `start` to the exclusive `end`.
 
         Raises:
-            AttemptFault: the origin denies access, keeps failing or has a different file, or the
+            AttemptError: the origin denies access, keeps failing or has a different file, or the
                 attempt was cancelled.
         """
         failures = 0
@@ -67,7 +67,7 @@ class Sampler:
                 sample = self._request(user, Wanted(entry, start, end, failures))
                 if sample is not None:
                     return sample
-            except RetryableFailure as failure:
+            except RetryableError as failure:
                 failures += 1
                 pause = max(failures, failure.retry_after_seconds)
                 waited += pause
@@ -85,12 +85,12 @@ class Sampler:
             with turn as stream, cancellation.attached(open_request.abort):
                 try:
                     return self._fetch(wanted)
-                except RetryableFailure:
+                except RetryableError:
                     if stream.taken_back:
                         return None
                     raise
-        except TransferAborted:
-            raise AttemptFault(FailureReason.CANCELED) from None
+        except TransferAbortedError:
+            raise AttemptError(FailureReason.CANCELED) from None
 
     def _fetch(self, wanted: Wanted) -> bytes:
         host = route = ""
@@ -99,7 +99,7 @@ class Sampler:
             host, route = body.host, body.route
             with closing(body.stream):
                 return _read(body, wanted)
-        except TransportFault as fault:
+        except TransportError as fault:
             raise lost(fault, host, route) from None
 
 
@@ -121,19 +121,19 @@ def sends_content(origin: Source, ingest: Ingest, cancellation: Cancellation) ->
             closing(origin.open(wanted).stream) as stream,
         ):
             return stream.read_into(memoryview(bytearray(1))) > 0
-    except (RetryableFailure, TransportFault, AttemptFault):
+    except (RetryableError, TransportError, AttemptError):
         return False
 
 
 def _read(body: Body, wanted: Wanted) -> bytes:
     if body.whole and wanted.entry.size_bytes > _LIMIT_BYTES:
-        raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "the source ignores ranges")
+        raise AttemptError(FailureReason.SOURCE_UNAVAILABLE, "the source ignores ranges")
     first = 0 if body.whole else wanted.start
     view = memoryview(bytearray(wanted.end - first))
     filled = 0
     while filled < len(view):
         count = body.stream.read_into(view[filled:])
         if not count:
-            raise TransportFault(Cause.CUT_SHORT)
+            raise TransportError(Cause.CUT_SHORT)
         filled += count
     return bytes(view[wanted.start - first :])

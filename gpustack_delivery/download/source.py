@@ -10,9 +10,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.net.http import OpenRequest
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.node_store import ByteSource
 
 SILENCE_SECONDS: Final = 30.0
 """The stall timeout of NS-DL-15, which `Transfer.check_requests` enforces."""
@@ -93,6 +93,6 @@ class Source(Protocol):
         """Send a request and wait for the response headers. Any thread may call this.
 
         Raises:
-            RetryableFailure, TransportFault: the request failed, and a retry may succeed.
-            AttemptFault: the source denies access, or has a different file.
+            RetryableError, TransportError: the request failed, and a retry may succeed.
+            AttemptError: the source denies access, or has a different file.
         """

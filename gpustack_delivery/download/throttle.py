@@ -12,12 +12,12 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node import streams
 from gpustack_delivery.download.plan import RunningRequest
-from gpustack_delivery.download.responses import RetryableFailure
+from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.net.rate_limits import Exceeded
-from gpustack_delivery.vocabulary.node_store import ByteSource
 
 _BUSY_STATUSES: Final = frozenset({429, 503})
 _BUSY_CAUSES: Final = frozenset({Cause.REFUSED, Cause.RESET, Cause.BROKEN})
@@ -111,7 +111,7 @@ class Throttle:
         """Count a request's end, and return whether it failed only for being one too many."""
         self._count(request, now)
         del self._open[request]
-        if isinstance(failure, RetryableFailure) and _is_refusal(request, failure):
+        if isinstance(failure, RetryableError) and _is_refusal(request, failure):
             return self._refused(request, failure, now)
         return False
 
@@ -151,7 +151,7 @@ class Throttle:
         if request.answered:
             self._served[name] = max(self._served.get(name, -inf), request.sent_at)
 
-    def _refused(self, request: RunningRequest, failure: RetryableFailure, now: float) -> bool:
+    def _refused(self, request: RunningRequest, failure: RetryableError, now: float) -> bool:
         name = request.stats.source.name
         others = [other for other in self._open if other.stats.source.name == name]
         served_lately = self._served.get(name, -inf) > request.sent_at - _SERVING_SECONDS
@@ -203,7 +203,7 @@ def _awaits_hub(request: RunningRequest) -> bool:
     return waits and request.stats.source.kind is ByteSource.HUB
 
 
-def _is_refusal(request: RunningRequest, failure: RetryableFailure) -> bool:
+def _is_refusal(request: RunningRequest, failure: RetryableError) -> bool:
     """Return whether a hub has turned a request away, perhaps because too many were open."""
     is_busy = failure.status in _BUSY_STATUSES or failure.cause in _BUSY_CAUSES
     return is_busy and failure.limit is not Exceeded.RATE and _awaits_hub(request)

@@ -1,6 +1,6 @@
 """The Linux implementations of `ports.Clock`, `ports.Disk` and `ports.Mounts`.
 
-Every OSError is converted to a `HostFault`. The OSError remains the fault's cause, so that a caller
+Every OSError is converted to a `HostError`. The OSError remains the fault's cause, so that a caller
 can tell a full disk from a broken one. The clock, `usage` and the syncs also work on macOS.
 """
 
@@ -19,7 +19,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.platforms import UNSUPPORTED
 from gpustack_delivery.ports import FilesystemUsage, Mount
@@ -120,7 +120,7 @@ class KernelMounts:
                 if not changes.poll(0):
                     return tuple(_parse_line(line) for line in lines)
                 file.seek(0)
-        raise HostFault("the mount table keeps changing while it is read; it will be read again")
+        raise HostError("the mount table keeps changing while it is read; it will be read again")
 
     def is_shared(self, path: Path) -> bool:
         """Return whether mounts below a path propagate to other mount namespaces."""
@@ -144,7 +144,7 @@ class KernelMounts:
                 kernel.attach_via_temporary_mount(source, target)
         if not _has_required_flags(target):
             self.unmount(target)
-            raise HostFault(
+            raise HostError(
                 "the kernel did not keep the mount read-only, so it was unmounted",
                 detail=f"target={target}",
             )
@@ -247,7 +247,7 @@ def _host_fault(doing: str, path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         code = errno.errorcode.get(error.errno or 0, "unknown error")
-        raise HostFault(f"the node could not {doing}: {code}", detail=f"path={path}") from error
+        raise HostError(f"the node could not {doing}: {code}", detail=f"path={path}") from error
 
 
 def _flush_to_disk(descriptor: int) -> None:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import Final
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 
 IS_LINUX: Final = sys.platform == "linux"
 O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
@@ -24,15 +24,15 @@ UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS})
 
 
 def require_posix() -> None:
-    """Raise a ConfigurationFault on a system such as Windows, where no command can be imported."""
+    """Raise a ConfigurationError on a system such as Windows, where no command can be imported."""
     if find_spec("fcntl") is None:
-        raise ConfigurationFault("this command needs Linux or macOS: on Windows, run it in WSL")
+        raise ConfigurationError("this command needs Linux or macOS: on Windows, run it in WSL")
 
 
 def require_linux(what: str) -> None:
-    """Raise a ConfigurationFault unless this system is Linux."""
+    """Raise a ConfigurationError unless this system is Linux."""
     if not IS_LINUX:
-        raise ConfigurationFault(f"{what} needs Linux: run it on a Linux machine or VM")
+        raise ConfigurationError(f"{what} needs Linux: run it on a Linux machine or VM")
 
 
 def usable_cpus() -> int:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TypeVar
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -22,12 +22,12 @@ def start(thread: threading.Thread) -> None:
     """Start a thread.
 
     Raises:
-        HostFault: the thread limit is reached.
+        HostError: the thread limit is reached.
     """
     try:
         thread.start()
     except RuntimeError as error:
-        raise HostFault("the plugin can start no more threads") from error
+        raise HostError("the plugin can start no more threads") from error
 
 
 def in_parallel(
@@ -62,7 +62,7 @@ def in_parallel(
     helpers = []
     name = threading.current_thread().name
     try:
-        with suppress(HostFault):  # fewer threads only make the work take longer
+        with suppress(HostError):  # fewer threads only make the work take longer
             for number in range(1, min(threads, len(queue))):
                 helper = threading.Thread(target=work, name=f"{name}/{number}", daemon=True)
                 start(helper)

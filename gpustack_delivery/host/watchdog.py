@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from gpustack_delivery.errors import ApiFault, HostFault
+from gpustack_delivery.errors import HostError, KubeError
 from gpustack_delivery.host.threads import start
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import BackgroundThread, wait_until
@@ -31,7 +31,7 @@ class Watchdog(BackgroundThread):
     callback runs under that lock.
 
     Args:
-        probe: accesses the filesystem. Returning and raising `HostFault` both count as a response.
+        probe: accesses the filesystem. Returning and raising `HostError` both count as a response.
         hangs: is called repeatedly while a probe is blocked. It must not access the filesystem.
     """
 
@@ -82,7 +82,7 @@ class Watchdog(BackgroundThread):
                     start(prober)
                 elif silent >= _SILENT_INTERVALS:
                     self._hangs()
-            except (ApiFault, HostFault) as fault:
+            except (KubeError, HostError) as fault:
                 _log.warning("the watchdog will try again: %s detail=%s", fault, fault.detail)
 
     def _lasts(self, work: object) -> bool:
@@ -96,5 +96,5 @@ class Watchdog(BackgroundThread):
             return not wait_until(self._clock, self._changed, ended, until)
 
     def _ask(self) -> None:
-        with suppress(HostFault):  # an error is not a hang, and the watched thread reports it
+        with suppress(HostError):  # an error is not a hang, and the watched thread reports it
             self._probe()

@@ -1,7 +1,7 @@
 """The Kubernetes API client: `ports.Kube` over HTTPS, with plain JSON objects.
 
 A 401 reloads the kubeconfig and is retried once. Redirects are not followed, so the token goes
-nowhere else. Pending requests can be aborted at shutdown. Every failure is an `errors.ApiFault`.
+nowhere else. Pending requests can be aborted at shutdown. Every failure is an `errors.KubeError`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from urllib.parse import urlencode, urlsplit
 import msgspec
 import urllib3.util
 
-from gpustack_delivery.errors import ApiFault, Unreachable
+from gpustack_delivery.api_types.resources import Json, Resource
+from gpustack_delivery.errors import KubeError, UnreachableError
 from gpustack_delivery.kube.responses import decode, fault_of, page_of
 from gpustack_delivery.kube.streams import (
     TRANSPORT_ERRORS,
@@ -30,7 +31,6 @@ from gpustack_delivery.kube.streams import (
 from gpustack_delivery.net.open_requests import OpenRequests
 from gpustack_delivery.net.transport import USER_AGENT
 from gpustack_delivery.ports import ForwardedReply, ForwardedRequest, ListPage, ListSelection, Watch
-from gpustack_delivery.vocabulary.resources import Json, Resource
 
 if TYPE_CHECKING:
     from gpustack_delivery.kube.identity import Kubeconfig, ServiceAccount
@@ -62,7 +62,7 @@ def connect(
         environment: holds the API server's address in a Pod.
 
     Raises:
-        ConfigurationFault: the kubeconfig or the service account cannot be used.
+        ConfigurationError: the kubeconfig or the service account cannot be used.
     """
     # Imported late: `kubernetes` is slow to import, and --help does not need it.
     identity = importlib.import_module("gpustack_delivery.kube.identity")
@@ -111,7 +111,7 @@ class KubeClient:
         self._pool = self._identity.pool
 
     def abort_requests(self) -> None:
-        """Fail all pending and future requests with Unreachable; open watches continue.
+        """Fail all pending and future requests with UnreachableError; open watches continue.
 
         An aborted write may or may not have been applied.
         """
@@ -239,7 +239,9 @@ class KubeClient:
         with self._abortable():
             body = decode(drain(self._send(call, seconds=self._timeout_seconds)), shape)
         if body is None:
-            raise Unreachable("the Kubernetes API answered something that is not a JSON object")
+            raise UnreachableError(
+                "the Kubernetes API answered something that is not a JSON object"
+            )
         return body
 
     def _send(self, call: _Call, *, seconds: float) -> Any:
@@ -298,6 +300,6 @@ def _present(**query: str) -> dict[str, str]:
     return {name: value for name, value in query.items() if value}
 
 
-def _fault(response: Any) -> ApiFault:
+def _fault(response: Any) -> KubeError:
     wait = response.headers.get("Retry-After", "")
     return fault_of(response.status, drain(response), retry_after=wait)

@@ -15,11 +15,11 @@ from http import HTTPStatus
 from math import inf
 from typing import Final
 
-from gpustack_delivery.errors import ApiFault, NotFound
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
+from gpustack_delivery.errors import KubeError, NotFoundError
 from gpustack_delivery.net.deadlines import deadline_in
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.redaction import describe_defect
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 HEARTBEAT_SECONDS: Final = 60.0
@@ -47,9 +47,9 @@ def send_heartbeat(kube: Kube) -> None:
     many models there are. Only an authorized caller is told that an object is missing.
 
     Raises:
-        ApiFault: the request failed.
+        KubeError: the request failed.
     """
-    with suppress(NotFound):
+    with suppress(NotFoundError):
         kube.get(NODE_MODEL_STORES, _ABSENT_NAME)
 
 
@@ -81,7 +81,7 @@ class Outage:
             self.reason = "the Kubernetes API does not answer"
             self._since = self._clock.monotonic()
 
-    def failed(self, fault: ApiFault) -> None:
+    def failed(self, fault: KubeError) -> None:
         """Record why the request has failed.
 
         Throttling is no outage, or a busy server would make every node unready at once.
@@ -150,7 +150,7 @@ class Contact(BackgroundThread):
         try:
             with deadline_in(_RESPONSE_SECONDS):  # a crawling response evades the socket's timeout
                 self._heartbeat()
-        except ApiFault as fault:
+        except KubeError as fault:
             self._own.failed(fault)
             return self._own.ended
         except Exception as error:  # noqa: BLE001 - without this thread, no outage would end

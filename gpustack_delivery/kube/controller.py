@@ -21,7 +21,13 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, Protocol, TypeAlias
 
-from gpustack_delivery.errors import ApiFault, Conflict, DeliveryError, HostFault, NotFound
+from gpustack_delivery.errors import (
+    ConflictError,
+    DeliveryError,
+    HostError,
+    KubeError,
+    NotFoundError,
+)
 from gpustack_delivery.host.threads import start
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.ports import Clock
@@ -192,7 +198,7 @@ class Controller:
 
     def _keep_a_thread_free(self) -> None:
         if len(self._running) == len(self._threads) < self._most_threads:
-            with suppress(HostFault):  # the next reconcile tries again
+            with suppress(HostError):  # the next reconcile tries again
                 thread = self._new_thread(len(self._threads))
                 start(thread)
                 self._threads.append(thread)
@@ -202,12 +208,12 @@ class Controller:
         try:
             requeue = self._reconcile(key)
         except DeliveryError as error:
-            stale = isinstance(error, NotFound | Conflict) and key not in self._failures
+            stale = isinstance(error, NotFoundError | ConflictError) and key not in self._failures
             level = logging.DEBUG if stale else logging.WARNING
             name = "/".join(key)
             _log.log(level, "%s %s failed: %s %s", self._name, name, error, error.detail)
             delay = self._next_backoff(key)
-            if isinstance(error, ApiFault):
+            if isinstance(error, KubeError):
                 delay = max(delay, error.retry_after_seconds)
             return delay, not stale
         except Exception as error:  # noqa: BLE001 - one defect must not end a thread that serves others

@@ -13,11 +13,11 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
-from gpustack_delivery.errors import ApiFault, NotFound
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import EVENTS, Json, Resource
+from gpustack_delivery.api_types.wire import format_time, present
+from gpustack_delivery.errors import KubeError, NotFoundError
 from gpustack_delivery.ports import Clock, Kube
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import EVENTS, Json, Resource
-from gpustack_delivery.vocabulary.wire import format_time, present
 
 NORMAL: Final = "Normal"
 WARNING: Final = "Warning"
@@ -73,7 +73,7 @@ class EventRecorder:
             try:
                 if event is None or not self._repeat(event, namespace, message):
                     event = self._write(resource, involved, kind, reason, message)
-            except ApiFault as fault:
+            except KubeError as fault:
                 _log.info("an Event %s cannot be written: %s %s", reason, fault, fault.detail)
                 return
             self._recorded[key] = event
@@ -86,7 +86,7 @@ class EventRecorder:
         patch = {"count": event.count + 1, "lastTimestamp": now, "message": message}
         try:
             self._kube.merge_patch(EVENTS, event.name, patch, namespace)
-        except NotFound:
+        except NotFoundError:
             return False
         event.count += 1
         return True

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.api_types.resources import Json, Resource
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.ports import Kube, ListPage, ListSelection, Watch
-from gpustack_delivery.vocabulary.resources import Json, Resource
 
 
 class FencedKube:
-    """A `ports.Kube` whose writes raise Unreachable unless `leading()` is true."""
+    """A `ports.Kube` whose writes raise UnreachableError unless `leading()` is true."""
 
     def __init__(self, kube: Kube, leading: Callable[[], bool]) -> None:
         self._kube = kube
@@ -75,5 +75,5 @@ class FencedKube:
 
     def _writer(self) -> Kube:
         if not self._leading():
-            raise Unreachable("this replica no longer leads; the next leader retries")
+            raise UnreachableError("this replica no longer leads; the next leader retries")
         return self._kube

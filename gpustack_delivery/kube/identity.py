@@ -18,7 +18,7 @@ from kubernetes.config.incluster_config import InClusterConfigLoader
 from kubernetes.config.kube_config import KubeConfigLoader
 from kubernetes.utils.keepalive import tcp_keepalive_socket_options
 
-from gpustack_delivery.errors import ConfigurationFault, Unreachable
+from gpustack_delivery.errors import ConfigurationError, UnreachableError
 from gpustack_delivery.kube.kubeconfig import refuse_failed_plugin, select_context
 from gpustack_delivery.net.connections import use_tracked_connections
 from gpustack_delivery.redaction import Token
@@ -42,7 +42,7 @@ class Kubeconfig:
         """Reload the file to pick up a rotated token; return whether that succeeded."""
         try:
             self._load()
-        except ConfigurationFault as fault:  # perhaps half written: keep the old configuration
+        except ConfigurationError as fault:  # perhaps half written: keep the old configuration
             _log.error("%s", fault)
             return False
         return True
@@ -56,17 +56,17 @@ class Kubeconfig:
                     selected.content, config_base_path=str(selected.folder)
                 ).load_and_set(settings)
             pool = _pool(settings)
-        except ConfigurationFault:
+        except ConfigurationError:
             raise
         except Exception:  # noqa: BLE001 - the library lets its parsers' errors through
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"the kubeconfig {self._path} cannot be used: compare the user and the cluster of "
                 "its current context with the documentation of kubeconfig files"
             ) from None
         if not (settings.api_key or settings.cert_file):
             refuse_failed_plugin(selected, "; ".join(messages) or "it ended without one")
         elif not _is_header_value(_header(settings)):
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"the kubeconfig {self._path} has a token that is not a valid header value: "
                 "it must be one line of ASCII text"
             )
@@ -78,7 +78,7 @@ class Kubeconfig:
         """Return the Authorization header's value; empty for client certificates."""
         value = _header(self.settings)
         if not _is_header_value(value):  # a refresh returned an invalid token
-            raise Unreachable("the kubeconfig's new token is not a valid HTTP header value")
+            raise UnreachableError("the kubeconfig's new token is not a valid HTTP header value")
         return Token(value)
 
 
@@ -98,7 +98,7 @@ class ServiceAccount:
         try:
             loader.load_and_set(self.settings)  # type: ignore[no-untyped-call]  # likewise
         except (config.ConfigException, OSError) as error:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 "the Kubernetes API is not configured: run in a Pod with a service account, "
                 "or name a kubeconfig",
                 detail=str(error),
@@ -124,9 +124,9 @@ class ServiceAccount:
             token = self._token.read_text(encoding="utf-8").strip()
         except (OSError, UnicodeDecodeError) as error:
             message = "the service account token cannot be read"
-            raise Unreachable(message, detail=type(error).__name__) from None
+            raise UnreachableError(message, detail=type(error).__name__) from None
         if not _is_header_value(token):
-            raise Unreachable("the service account token is not a valid HTTP header value")
+            raise UnreachableError("the service account token is not a valid HTTP header value")
         return Token(f"Bearer {token}")
 
 

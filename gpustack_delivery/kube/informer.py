@@ -18,11 +18,11 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
-from gpustack_delivery.errors import ApiFault, Gone
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.errors import GoneError, KubeError
 from gpustack_delivery.kube.contact import Outage
 from gpustack_delivery.ports import Clock, ListPage, ListSelection, Watch, WatchEvent
 from gpustack_delivery.redaction import describe_defect
-from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.waiting import wait_until
 
 INITIAL_BACKOFF_SECONDS: Final = 1.0
@@ -87,7 +87,7 @@ class Informer(Generic[Record]):
         self._restarted_at = -inf
         self._version = ""  # only the informer's thread uses this and the next two fields
         self._rested_at = -inf
-        self._last_fault: type[ApiFault] | None = None
+        self._last_fault: type[KubeError] | None = None
         self._thread = threading.Thread(
             target=self._run, name=f"informer:{selection.resource.plural}", daemon=True
         )
@@ -171,11 +171,11 @@ class Informer(Generic[Record]):
                 if fresh:
                     self._list_after_rest()
                 good = self._stopping or self._run_watch()
-            except Gone:
+            except GoneError:
                 # Relist at once, unless the version that expired came from a fresh list.
                 self._version = ""
                 good = not fresh
-            except ApiFault as fault:
+            except KubeError as fault:
                 self.outage.failed(fault)
                 self._log_fault(fault)
                 good = False
@@ -192,7 +192,7 @@ class Informer(Generic[Record]):
             self._wait(max(jittered, retry_after), lambda: self._stopping)
             backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
-    def _log_fault(self, fault: ApiFault) -> None:
+    def _log_fault(self, fault: KubeError) -> None:
         """Log a new kind of failure as a warning, and its repetitions at debug level."""
         if self._last_fault is type(fault):
             level = logging.DEBUG

@@ -16,11 +16,11 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-from gpustack_delivery.errors import AlreadyExists, ApiFault, NotFound
+from gpustack_delivery.api_types.resources import LEASES, Json
+from gpustack_delivery.api_types.wire import format_micro_time
+from gpustack_delivery.errors import AlreadyExistsError, KubeError, NotFoundError
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.redaction import describe_defect
-from gpustack_delivery.vocabulary.resources import LEASES, Json
-from gpustack_delivery.vocabulary.wire import format_micro_time
 from gpustack_delivery.waiting import wait_until
 
 LEASE_SECONDS: Final = 15
@@ -108,7 +108,7 @@ class Elector:
             try:
                 held = self._acquire_or_renew()
                 lost = not held
-            except ApiFault as fault:
+            except KubeError as fault:
                 # A failed request leaves a leader in place until its deadline.
                 _log.warning("the Lease cannot be acquired or renewed: %s %s", fault, fault.detail)
             except Exception as error:  # noqa: BLE001 - the replica must stay in the election
@@ -151,10 +151,10 @@ class Elector:
         """Acquire or renew the Lease; return whether we hold it."""
         try:
             lease = self._kube.get(LEASES, self._name, self._namespace)
-        except NotFound:
+        except NotFoundError:
             try:
                 self._kube.create(LEASES, self._body({}, 0), self._namespace)
-            except AlreadyExists:
+            except AlreadyExistsError:
                 return False
             return True
         spec = lease.get("spec") or {}
@@ -204,5 +204,5 @@ class Elector:
             if spec.get("holderIdentity") == self._identity:
                 freed = spec | {"holderIdentity": "", "leaseDurationSeconds": 1}
                 self._kube.update(LEASES, lease | {"spec": freed})
-        except ApiFault as fault:
+        except KubeError as fault:
             _log.info("the Lease cannot be released and will expire: %s %s", fault, fault.detail)

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from gpustack_delivery.errors import NotFound
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import Json, Resource
+from gpustack_delivery.api_types.wire import optional_time, present
+from gpustack_delivery.errors import NotFoundError
 from gpustack_delivery.ports import Kube, ListPage, ListSelection
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import Json, Resource
-from gpustack_delivery.vocabulary.wire import optional_time, present
 
 
 def get_or_none(kube: Kube, resource: Resource, name: str, namespace: str = "") -> Json | None:
     """Return an object, or None if it does not exist."""
     try:
         return kube.get(resource, name, namespace)
-    except NotFound:
+    except NotFoundError:
         return None
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from gpustack_delivery.errors import Gone, NotFound
+from gpustack_delivery.errors import GoneError, NotFoundError
 from gpustack_delivery.ports import Clock, Kube, ListPage, ListSelection, Watch, WatchEvent
 from gpustack_delivery.waiting import ClockEvent
 
@@ -28,7 +28,7 @@ class OptionalKinds:
         """Return one page of a collection, or an empty page if the kind is not installed."""
         try:
             return self._kube.list_page(selection, continue_token)
-        except NotFound:
+        except NotFoundError:
             return ListPage((), _NO_VERSION)
 
     def watch(self, selection: ListSelection, resource_version: str) -> Watch:
@@ -37,7 +37,7 @@ class OptionalKinds:
             return _EmptyWatch(self._clock)
         try:
             return self._kube.watch(selection, resource_version)
-        except NotFound:
+        except NotFoundError:
             return _EmptyWatch(self._clock)
 
 
@@ -50,7 +50,7 @@ class _EmptyWatch:
     def __iter__(self) -> Iterator[WatchEvent]:
         if self._closed.wait(RELIST_SECONDS):
             return
-        raise Gone("the kind was missing; it may be there now", code=410)
+        raise GoneError("the kind was missing; it may be there now", code=410)
         yield  # makes this a generator, so the wait starts with the iteration
 
     def close(self) -> None:

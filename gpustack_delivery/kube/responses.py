@@ -12,27 +12,27 @@ from typing import Any, Final, TypedDict
 
 import msgspec
 
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.errors import (
-    AlreadyExists,
-    ApiFault,
-    Conflict,
-    Forbidden,
-    Gone,
-    Invalid,
-    NotFound,
-    Unreachable,
+    AlreadyExistsError,
+    ConflictError,
+    ForbiddenError,
+    GoneError,
+    InvalidError,
+    KubeError,
+    NotFoundError,
+    UnreachableError,
 )
 from gpustack_delivery.ports import WatchEvent
-from gpustack_delivery.vocabulary.resources import Json
 
 LONGEST_RETRY_AFTER_SECONDS: Final = 60.0
 """The cap on a server's Retry-After."""
 
-_BY_CODE: Final[Mapping[int, type[ApiFault]]] = {
-    401: Forbidden,
-    403: Forbidden,
-    404: NotFound,
-    410: Gone,
+_BY_CODE: Final[Mapping[int, type[KubeError]]] = {
+    401: ForbiddenError,
+    403: ForbiddenError,
+    404: NotFoundError,
+    410: GoneError,
 }
 
 
@@ -55,19 +55,19 @@ def parse_watch_event(line: bytes) -> WatchEvent:
     """Read one line of a watch.
 
     Raises:
-        Gone: the watch's resourceVersion has expired.
-        ApiFault: the event is another error.
-        Unreachable: the line is not an event.
+        GoneError: the watch's resourceVersion has expired.
+        KubeError: the event is another error.
+        UnreachableError: the line is not an event.
     """
     event = decode(line)
     if event is None or not isinstance(event.get("object"), dict):
-        raise Unreachable("the watch sent something that is not an event")
+        raise UnreachableError("the watch sent something that is not an event")
     if event.get("type") == "ERROR":
         raise _from_status(event["object"].get("code", 0), event["object"])
     return WatchEvent(str(event.get("type", "")), event["object"])
 
 
-def fault_of(code: int, body: bytes, *, retry_after: str = "") -> ApiFault:
+def fault_of(code: int, body: bytes, *, retry_after: str = "") -> KubeError:
     """Return the fault for an error response; its body need not be a Status."""
     status = decode(body) or {"message": body[:500].decode("utf-8", "replace")}
     fault = _from_status(code, status)
@@ -76,7 +76,7 @@ def fault_of(code: int, body: bytes, *, retry_after: str = "") -> ApiFault:
     return fault
 
 
-def _from_status(code: int, status: Json) -> ApiFault:
+def _from_status(code: int, status: Json) -> KubeError:
     reason = str(status.get("reason") or "")
     return _class_of(code, reason)(
         f"the Kubernetes API answered {code} {reason}".rstrip(),
@@ -86,11 +86,11 @@ def _from_status(code: int, status: Json) -> ApiFault:
     )
 
 
-def _class_of(code: int, reason: str) -> type[ApiFault]:
+def _class_of(code: int, reason: str) -> type[KubeError]:
     if code == 409 and reason == "AlreadyExists":
-        return AlreadyExists
+        return AlreadyExistsError
     if code == 409:
-        return Conflict
+        return ConflictError
     if code == 429 or code >= 500:
-        return Unreachable
-    return _BY_CODE.get(code, Invalid)
+        return UnreachableError
+    return _BY_CODE.get(code, InvalidError)

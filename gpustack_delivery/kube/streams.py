@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib3.exceptions import HTTPError
 from urllib3.exceptions import TimeoutError as TransportTimeout
 
-from gpustack_delivery.errors import ReadTimeout, Unreachable
+from gpustack_delivery.errors import ReadTimeoutError, UnreachableError
 from gpustack_delivery.kube.responses import parse_watch_event
 from gpustack_delivery.net.tls import certificate_problem
 from gpustack_delivery.ports import WatchEvent
@@ -28,7 +28,7 @@ class WatchStream:
 
     def __iter__(self) -> Iterator[WatchEvent]:
         # A timeout may only mean that nothing changed; the next watch detects a dead server.
-        with suppress(ReadTimeout), closing(self._response.lines()) as lines:
+        with suppress(ReadTimeoutError), closing(self._response.lines()) as lines:
             yield from map(parse_watch_event, lines)
 
     def close(self) -> None:
@@ -61,7 +61,9 @@ class ForwardedResponse:
             yield from _lines(self._response)
         except TransportTimeout:
             if not self._closed:
-                raise ReadTimeout("the Kubernetes API sent nothing within the timeout") from None
+                raise ReadTimeoutError(
+                    "the Kubernetes API sent nothing within the timeout"
+                ) from None
         except (*TRANSPORT_ERRORS, ValueError) as error:
             if not self._closed:  # `close` makes a blocked read fail in various ways
                 raise unreachable(error) from None
@@ -87,8 +89,8 @@ def drain(response: Any) -> bytes:
     return raw
 
 
-def unreachable(error: Exception, address: str = "") -> Unreachable:
-    """Convert a transport error to an `Unreachable`; `address` is the server's host and port."""
+def unreachable(error: Exception, address: str = "") -> UnreachableError:
+    """Convert a transport error to an `UnreachableError`; `address` is the server's host:port."""
     server = "the Kubernetes API"
     if address:
         server += f" at {address}"
@@ -96,7 +98,7 @@ def unreachable(error: Exception, address: str = "") -> Unreachable:
     why = _reason(error)
     if why:
         message += f": {why}"
-    return Unreachable(message, detail=f"{type(error).__name__}: {error}")
+    return UnreachableError(message, detail=f"{type(error).__name__}: {error}")
 
 
 def _reason(error: BaseException) -> str | None:

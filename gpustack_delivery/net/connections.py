@@ -28,7 +28,7 @@ def use_tracked_connections(manager: urllib3.PoolManager) -> urllib3.PoolManager
     return manager
 
 
-class KeptConnectionClosed(Exception):
+class KeptConnectionClosedError(Exception):
     """The server closed a reused keep-alive connection instead of responding."""
 
 
@@ -74,7 +74,7 @@ class _TrackedConnection:
 
     @contextmanager
     def _noting_a_close(self) -> Iterator[None]:
-        """Chain `KeptConnectionClosed` to the error if the server closed a reused connection.
+        """Chain `KeptConnectionClosedError` to the error if the server closed a reused connection.
 
         Only the error's cause is set, because urllib3 decides by the class what it may retry.
         """
@@ -83,7 +83,7 @@ class _TrackedConnection:
         except (ConnectionError, ssl.SSLError) as error:  # which one depends on Python's version
             open_request = current_request()
             if self._has_served and not (open_request and open_request.aborted):
-                raise error from KeptConnectionClosed()
+                raise error from KeptConnectionClosedError()
             raise
 
     @contextmanager

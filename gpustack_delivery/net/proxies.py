@@ -5,7 +5,7 @@ A configured proxy is used for https URLs only. Without one, the process environ
 applies to either proxy, and has the same meaning as in Go's `httpproxy`. Its entries are `*`,
 addresses, networks, `name` (with its subdomains), and `.name` or `*.name` (subdomains only). An
 address or a name may have a port. `localhost` and loopback addresses never use a proxy.
-`vocabulary.no_proxy` parses the list, and accepts some other notations too.
+`api_types.no_proxy` parses the list, and accepts some other notations too.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from typing import Final, Self, TypeAlias
 from urllib.parse import urlsplit
 
+from gpustack_delivery.api_types.no_proxy import EVERY_HOST, read_hosts, split_port
 from gpustack_delivery.decisions.settings import HTTPS_PROXY
-from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.vocabulary.no_proxy import EVERY_HOST, read_hosts, split_port
+from gpustack_delivery.errors import ConfigurationError
 
 _Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 _Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -70,14 +70,14 @@ class ProxyRule:
     def configured(cls, proxy: str, no_proxy: str) -> Self:
         """Build the rule for the proxy in `spec.hub`.
 
-        An attempt reports the `ConfigurationFault` of an unusable proxy as `InvalidRequest`.
+        An attempt reports the `ConfigurationError` of an unusable proxy as `InvalidRequest`.
 
         Raises:
-            ConfigurationFault: the proxy is not an http(s) URL with a host, or it has credentials.
+            ConfigurationError: the proxy is not an http(s) URL with a host, or it has credentials.
         """
         checked = _checked(proxy, "the configured proxy")
         if "@" in urlsplit(checked).netloc:
-            raise ConfigurationFault("the configured proxy must not carry a user or a password")
+            raise ConfigurationError("the configured proxy must not carry a user or a password")
         return cls({"https": checked}, no_proxy, HTTPS_PROXY.name)
 
     @classmethod
@@ -87,7 +87,7 @@ class ProxyRule:
         `no_proxy` adds exceptions, because a platform that injects these variables knows no mirror.
 
         Raises:
-            ConfigurationFault: a variable holds no http or https URL with a host.
+            ConfigurationError: a variable holds no http or https URL with a host.
         """
         proxies = {}
         for scheme in ("http", "https"):
@@ -134,7 +134,7 @@ def _checked(proxy: str, name: str) -> str:
     except ValueError:
         usable = False
     if not usable:
-        raise ConfigurationFault(f"{name} must be an http or https URL with a host")
+        raise ConfigurationError(f"{name} must be an http or https URL with a host")
     return proxy
 
 

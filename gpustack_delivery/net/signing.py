@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from gpustack_delivery.net.transport import CredentialFault
+from gpustack_delivery.net.transport import CredentialError
 from gpustack_delivery.ports import Signer
 from gpustack_delivery.redaction import Token
 
@@ -61,14 +61,14 @@ def header_value(token: Token) -> str:
     """Return a secret as a header value.
 
     Raises:
-        CredentialFault: the secret is not a valid header value. It is checked here because HTTP
+        CredentialError: the secret is not a valid header value. It is checked here because HTTP
             libraries would quote it in their own errors.
     """
     value = token.reveal()
     if len(value) > _LONGEST_VALUE:
-        raise CredentialFault(TOO_LONG)
+        raise CredentialError(TOO_LONG)
     if not all("!" <= character <= "~" for character in value):
-        raise CredentialFault(
+        raise CredentialError(
             "the credential has spaces, several lines or characters beyond ASCII: its Secret or "
             "variable must hold the token alone, in UTF-8"
         )

@@ -1,7 +1,7 @@
 """The steps of an attempt: list the files, reuse local ones, reserve space, download, publish.
 
 The artifacts that asked for the digest are tried in the order in which they joined. If the source
-of one fails, the next one is tried. Every failure is raised as an `AttemptFault`.
+of one fails, the next one is tried. Every failure is raised as an `AttemptError`.
 
 The manifest normally comes from the hub, and from a peer when the hub is unavailable. An artifact
 that resolved only to its `expectedDigest` has no commit to list, so it gets both the manifest and
@@ -18,6 +18,10 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
+from gpustack_delivery.api_types.audience import Audience
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.node_store import ByteSource
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.node.access import audience_of
 from gpustack_delivery.download.retries import pause_message
@@ -26,18 +30,18 @@ from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Source
 from gpustack_delivery.errors import (
-    AttemptFault,
-    ConfigurationFault,
+    AttemptError,
+    ConfigurationError,
     FailureReason,
-    HostFault,
-    HubFault,
+    HostError,
     ResolutionReason,
+    SourceError,
 )
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration, HubClient
-from gpustack_delivery.node.delivery_faults import (
-    Withheld,
+from gpustack_delivery.node.delivery_errors import (
+    WithheldError,
     listing_fault,
     with_overwrite_hint,
     with_secret_hint,
@@ -52,10 +56,6 @@ from gpustack_delivery.store.files import disk_fault
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.partials import Workspace, partial_bytes
-from gpustack_delivery.vocabulary.audience import Audience
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.node_store import ByteSource
-from gpustack_delivery.vocabulary.patterns import FileSelection
 
 _NewDelivery = Callable[[MountGrant, Attempt, Workspace], "Delivery"]
 _LISTING_TRIES: Final = 6
@@ -72,7 +72,7 @@ def deliver(attempt: Attempt, cache: NodeCache, clock: Clock, new_delivery: _New
     credentials, so it goes on without a mount call if the import fails.
 
     Raises:
-        AttemptFault: no source delivered; the last one's reason.
+        AttemptError: no source delivered; the last one's reason.
     """
     digest = attempt.digest
     records = cache.digest_records
@@ -83,7 +83,7 @@ def deliver(attempt: Attempt, cache: NodeCache, clock: Clock, new_delivery: _New
                     records.update(digest, last_attempt=workspace.number)
                     return _try_sources(attempt, workspace, new_delivery)
             _await_import(attempt, cache, clock)
-    except (OSError, HostFault) as error:
+    except (OSError, HostError) as error:
         raise disk_fault(error) from error
 
 
@@ -101,11 +101,11 @@ def _await_import(attempt: Attempt, cache: NodeCache, clock: Clock) -> None:
 
 
 def _try_sources(attempt: Attempt, workspace: Workspace, new_delivery: _NewDelivery) -> None:
-    refusal = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "no artifact asks for it")
+    refusal = AttemptError(FailureReason.SOURCE_UNAVAILABLE, "no artifact asks for it")
     for grant in attempt.try_sources():
         try:
             return new_delivery(grant, attempt, workspace).run()
-        except AttemptFault as fault:
+        except AttemptError as fault:
             if fault.reason in _ENDS_ATTEMPT:
                 raise
             refusal = fault
@@ -228,15 +228,15 @@ class Delivery:
         Rules: NS-DL-05, NS-FR-01.
 
         Raises:
-            AttemptFault: `InvalidRequest`, the configuration has no usable endpoint for the hub.
+            AttemptError: `InvalidRequest`, the configuration has no usable endpoint for the hub.
         """
         if self.grant.peers_only or not self.grant.resolved.revision:
             return None
         try:
             hub = hub_client.hub(self.grant.source.hub)
             hub.signer(self.grant.source.repository, None)  # fails if its server is not named
-        except (ConfigurationFault, HubFault) as fault:
-            raise AttemptFault(
+        except (ConfigurationError, SourceError) as fault:
+            raise AttemptError(
                 FailureReason.INVALID_REQUEST, str(fault), detail=fault.detail
             ) from fault
         return hub
@@ -254,7 +254,7 @@ class Delivery:
             if hub is not None:
                 try:
                     return self._list(hub)
-                except AttemptFault as fault:
+                except AttemptError as fault:
                     if fault.reason is not FailureReason.SOURCE_UNAVAILABLE:
                         raise
                     unavailable = fault
@@ -279,12 +279,12 @@ class Delivery:
         """Return the digest's manifest from a peer, or None if no peer has it.
 
         Raises:
-            Withheld: peers have the tree, but this artifact may not have it. With no manifest, no
-                file is fetched and no partial download is resumed.
+            WithheldError: peers have the tree, but this artifact may not have it. With no manifest,
+                no file is fetched and no partial download is resumed.
         """
         manifest = steering.listing(lambda: self.gate.admits(self.grant, self._audience(steering)))
         if manifest is None and steering.audiences:
-            raise Withheld
+            raise WithheldError
         return manifest
 
     def _audience(self, steering: Steering | None) -> Audience:
@@ -292,11 +292,11 @@ class Delivery:
             return audience_of(self.attempt.sources(), ())
         return audience_of(self.attempt.sources(), steering.audiences.values())
 
-    def _no_peer_fault(self) -> AttemptFault:
+    def _no_peer_fault(self) -> AttemptError:
         message = f"no node holds {self.attempt.digest}"
         if self.grant.peers_only:
             message += ", and its source no longer does; see the ModelArtifact's Degraded condition"
-        return AttemptFault(FailureReason.SOURCE_UNAVAILABLE, message)
+        return AttemptError(FailureReason.SOURCE_UNAVAILABLE, message)
 
     def _list(self, hub: Hub) -> Manifest:
         """List the selected files at the resolved commit, and check the listing's digest.
@@ -304,7 +304,7 @@ class Delivery:
         Rules: NS-DL-03, NS-DL-04, NS-FR-04.
 
         Raises:
-            AttemptFault: `IntegrityMismatch` if the digest is not the artifact's, or else the
+            AttemptError: `IntegrityMismatch` if the digest is not the artifact's, or else the
                 reason why the listing failed.
         """
         repository = self.grant.source.repository
@@ -318,18 +318,18 @@ class Delivery:
                 token = self.attempt.credential(self.grant)
                 found = hub.list_tree(repository, commit, token, FileSelection(self.grant.patterns))
                 manifest = Manifest.of(found)
-            except HubFault as fault:
+            except SourceError as fault:
                 if cancellation.requested:
-                    raise AttemptFault(FailureReason.CANCELED) from fault
+                    raise AttemptError(FailureReason.CANCELED) from fault
                 if fault.foreign and self.grant.in_outage:
                     # The worker decides whether a proxy's denial counts. If not, peers may help.
                     fault.reason = ResolutionReason.SOURCE_UNAVAILABLE
                 late = open_request.too_long if open_request.aborted else ""
                 raise listing_fault(fault, late) from fault
         if cancellation.requested:
-            raise AttemptFault(FailureReason.CANCELED)
+            raise AttemptError(FailureReason.CANCELED)
         if manifest.digest != self.attempt.digest:
-            raise AttemptFault(
+            raise AttemptError(
                 FailureReason.INTEGRITY_MISMATCH,
                 "the digest of the file listing differs from the artifact's digest",
                 detail=f"repository={repository} commit={commit} listed={manifest.digest}",

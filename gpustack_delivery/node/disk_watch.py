@@ -11,7 +11,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.resuming import Resumer
 from gpustack_delivery.ports import Clock
@@ -64,7 +64,7 @@ class DiskWatch(BackgroundThread):
             try:
                 if not (self._usable() and self._look()):
                     continue
-            except HostFault as fault:  # the reporter finds and reports a failing cache
+            except HostError as fault:  # the reporter finds and reports a failing cache
                 _log.debug("the disk was not checked: %s detail=%s", fault, fault.detail)
             except Exception as error:  # noqa: BLE001 - the thread must keep looking
                 _log.error("the check of the disk failed: %s", describe_defect(error))

@@ -16,11 +16,11 @@ from typing import Final
 
 import msgspec
 
+from gpustack_delivery.api_types.plugin_pods import DOWNLOADS_PATH
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
 from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.node.attempt_state import AttemptProgress
 from gpustack_delivery.node.metrics import CONTENT_TYPE, Metrics
-from gpustack_delivery.vocabulary.plugin_pods import DOWNLOADS_PATH
 
 # Each connection costs a thread; at the limit old ones are closed so that probes get through.
 _LIMITS: Final = ServerLimits(body_bytes=0, connections=128)

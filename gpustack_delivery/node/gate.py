@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.audience import Audience
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.node.access import may_have
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.configuration import Configuration
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.audience import Audience
 
 
 @dataclass(frozen=True, slots=True)

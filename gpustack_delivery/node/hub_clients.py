@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.download.origin import Origin
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.net.rate_limits import RateLimits
@@ -11,9 +14,6 @@ from gpustack_delivery.net.signing import Credential
 from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.ports import Clock, Hub
 from gpustack_delivery.sources.hubs import new_hub
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.sources import HubKind
 
 
 class HttpHubClient:
@@ -28,7 +28,7 @@ class HttpHubClient:
         """Return the API client for a kind of hub.
 
         Raises:
-            ConfigurationFault: the spec names no usable endpoint of that kind.
+            ConfigurationError: the spec names no usable endpoint of that kind.
         """
         return new_hub(kind, self._access, self._http)
 
@@ -57,7 +57,7 @@ class HubClientFactory:
         Rule: NS-DL-11.
 
         Raises:
-            ConfigurationFault: its proxy or CA bundle cannot be used.
+            ConfigurationError: its proxy or CA bundle cannot be used.
         """
         http = Http(
             proxy=access.https_proxy,

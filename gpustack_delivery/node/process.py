@@ -11,7 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.errors import RestartNeeded
+from gpustack_delivery.api_types.resources import DRIVER_NAME
+from gpustack_delivery.errors import RestartNeededError
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.host.memory import memory_limit_bytes
 from gpustack_delivery.host.shutdown import shutdown_signals
@@ -23,7 +24,6 @@ from gpustack_delivery.store.ledger.place import RequiredMount
 from gpustack_delivery.store.workers import PIECE_BYTES
 from gpustack_delivery.terminal import start_log
 from gpustack_delivery.version import build_version
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 
 # A mount call releases the GIL at each of its system calls. While another thread parses a long
 # listing, the call would wait Python's default of 5 ms each time to get the GIL back.
@@ -35,7 +35,8 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Run the plugin until a signal stops it, on the machine's clock unless another is given.
 
     Raises:
-        RestartNeeded: the plugin stopped itself, because only a new container can use the cache.
+        RestartNeededError: the plugin stopped itself, because only a new container can use the
+            cache.
     """
     reasons: list[str] = []
 
@@ -70,7 +71,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
         finally:
             kube.close()
     if reasons:
-        raise RestartNeeded(reasons[0])
+        raise RestartNeededError(reasons[0])
     return 0
 
 
@@ -83,7 +84,7 @@ def options_of(args: argparse.Namespace) -> PluginOptions:
     """Build the plugin's options from its command-line flags.
 
     Raises:
-        ConfigurationFault: a flag cannot be used; the message names it.
+        ConfigurationError: a flag cannot be used; the message names it.
     """
     kubelet = Path(args.kubelet_dir)
     default_socket = kubelet / "plugins" / DRIVER_NAME / "csi.sock"

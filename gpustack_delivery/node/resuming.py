@@ -20,27 +20,27 @@ from functools import partial
 from math import inf
 from pathlib import Path
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.node_store import NodeStoreSpec
 from gpustack_delivery.decisions.authorization import KubeletDirectory, MountRequest, authorize
 from gpustack_delivery.decisions.node.reporting import failure_message
 from gpustack_delivery.errors import (
-    AttemptFault,
+    AttemptError,
     FailureReason,
-    HostFault,
-    NotReady,
-    Pending,
-    Refused,
+    HostError,
+    NotReadyError,
+    PendingError,
+    RefusedError,
 )
 from gpustack_delivery.host.paths import is_dir
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.attempts import ABANDONED_SECONDS, Attempts
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration, HubClient
-from gpustack_delivery.node.delivery_faults import HUB_FAILURES
+from gpustack_delivery.node.delivery_errors import HUB_FAILURES
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ledger.digests import DigestRecord
 from gpustack_delivery.store.node_cache import NodeCache
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.node_store import NodeStoreSpec
 
 _log = logging.getLogger(__name__)
 
@@ -87,7 +87,7 @@ class Resumer:
             return
         try:
             hub_client = self.configuration.hub_client()
-        except AttemptFault:
+        except AttemptError:
             return
         previous = self._hub_client
         self._hub_client = hub_client
@@ -125,7 +125,7 @@ class Resumer:
             }
             self._causes = {one: cause for one, cause in self._causes.items() if one in waits}
             for digest, record in waits.items():
-                with suppress(AttemptFault, HostFault):  # the Ready condition reports these
+                with suppress(AttemptError, HostError):  # the Ready condition reports these
                     if self._has_room(digest, record):
                         self._start_downloads(r for r in requests if r.manifest_digest == digest)
         return bool(waits)
@@ -159,10 +159,10 @@ class Resumer:
                 volume_folder = Path(request.target).parent
                 if not grant.source.secret_name and is_dir(volume_folder, if_unknown=False):
                     self.attempts.start_or_join(grant, None)
-            except Pending as pending:
+            except PendingError as pending:
                 _log.info("a Pod waits, so its download resumes: %s", pending)
                 self.resumed(request)
-            except (Refused, NotReady, HostFault) as reason:
+            except (RefusedError, NotReadyError, HostError) as reason:
                 _log.info("a Pod waits, and its download does not begin now: %s", reason)
 
 

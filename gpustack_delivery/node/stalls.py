@@ -14,7 +14,7 @@ from typing import Final
 
 from gpustack_delivery.decisions.authorization import MountRequest
 from gpustack_delivery.decisions.node.reporting import STALL_SECONDS
-from gpustack_delivery.errors import Pending
+from gpustack_delivery.errors import PendingError
 from gpustack_delivery.node.attempt_state import AttemptProgress
 from gpustack_delivery.ports import Clock
 
@@ -59,7 +59,7 @@ class Stalls:
 
 
 class Refusals:
-    """Tracks the volumes whose last mount call raised anything but `Pending`. Thread-safe."""
+    """Tracks the volumes whose last mount call raised anything but `PendingError`. Thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -68,13 +68,13 @@ class Refusals:
 
     @contextmanager
     def watching(self, request: MountRequest) -> Iterator[None]:
-        """Record the volume as failed if the block raises anything but `Pending`; else clear it."""
+        """Record the volume as failed on any error but `PendingError`, and otherwise clear it."""
         failed = False
         key = (request.pod_uid, request.resolved_target)
         try:
             yield
         except Exception as error:
-            failed = not isinstance(error, Pending)
+            failed = not isinstance(error, PendingError)
             raise
         finally:
             with self._lock:

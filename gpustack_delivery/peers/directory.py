@@ -28,16 +28,16 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
+from gpustack_delivery.api_types.node_store import ZONE_LABEL, ModelEntry, ModelState
+from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPod
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS, Cooldowns
-from gpustack_delivery.errors import ApiFault, AttemptFault, FailureReason, Forbidden
+from gpustack_delivery.errors import AttemptError, FailureReason, ForbiddenError, KubeError
 from gpustack_delivery.kube.objects import list_pages
 from gpustack_delivery.net.open_requests import current_request
 from gpustack_delivery.peers.client import PeerClient, lacks_api_server, timed_out
 from gpustack_delivery.peers.messages import Roster
 from gpustack_delivery.ports import Clock, Kube, ListSelection
-from gpustack_delivery.vocabulary.node_store import ZONE_LABEL, ModelEntry, ModelState
-from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginPod
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.waiting import wait_until
 
 SMALL_FLEET: Final = 16
@@ -201,24 +201,24 @@ class Directory:
         The roster is empty if the plugin is not permitted to list Pods or NodeModelStores.
 
         Raises:
-            AttemptFault: the API server has failed, the peers that list for this node are
+            AttemptError: the API server has failed, the peers that list for this node are
                 overloaded, or the request to one of them was aborted (`Canceled`).
         """
         try:
             return self._look_up(digest)
-        except Forbidden as fault:  # a retry would be refused too
+        except ForbiddenError as fault:  # a retry would be refused too
             _log.error("no peer is used, the plugin may not look them up: %s", fault.detail)
             return Roster()
-        except ApiFault as fault:
+        except KubeError as fault:
             self.api_failures += 1
             reason = FailureReason.SOURCE_UNAVAILABLE
-            raise AttemptFault(reason, str(fault), detail=fault.detail) from None
+            raise AttemptError(reason, str(fault), detail=fault.detail) from None
 
     def reaches_api_server(self) -> bool:
         """Return whether the API server answers the smallest list of NodeModelStores."""
         try:
             self._kube.list_page(ListSelection(NODE_MODEL_STORES, page_size=1), "")
-        except ApiFault:
+        except KubeError:
             self.api_failures += 1
             return False
         return True
@@ -242,7 +242,7 @@ class Directory:
         """Return all nodes' published trees by digest, or nothing if the API server fails."""
         try:
             return _Fleet({}, self._list(_STORES)).trees
-        except ApiFault as fault:
+        except KubeError as fault:
             _log.warning("other nodes' trees cannot be looked up: %s (%s)", fault, fault.detail)
         return {}
 
@@ -273,16 +273,16 @@ class Directory:
         for url in (listers or list(urls.values()))[:_LISTERS]:
             try:
                 return self._client.roster(url, digest)
-            except AttemptFault as fault:
+            except AttemptError as fault:
                 request = current_request()
                 if request and request.aborted:  # not the lister's failure
-                    raise AttemptFault(FailureReason.CANCELED) from None
+                    raise AttemptError(FailureReason.CANCELED) from None
                 self.start_cooldown(f"{url}/nodes")  # only as a lister; it may still serve trees
                 _log.info("a peer does not list for this node: url=%s %s", url, fault)
                 if timed_out(fault) or lacks_api_server(fault):
                     self._overloaded_at = self._clock.monotonic()
         if self._clock.monotonic() < self._overloaded_at + FAILED_COOLDOWN_SECONDS:
-            raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "no other plugin lists the nodes")
+            raise AttemptError(FailureReason.SOURCE_UNAVAILABLE, "no other plugin lists the nodes")
         return self._fleet(self._all_urls()).roster(digest)
 
     def _list_for_peers(self, awaited: _NextList) -> None:
@@ -297,7 +297,7 @@ class Directory:
             began = clock.monotonic()
         try:
             fleet = self._fleet(self._all_urls())
-        except ApiFault as fault:
+        except KubeError as fault:
             _log.warning("peers cannot be looked up: %s (%s)", fault, fault.detail)
         finally:
             interval = LIST_INTERVAL_SECONDS

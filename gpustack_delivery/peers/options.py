@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.decisions.addresses import object_name_problem
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.httpd import wildcard_address
 
 AUTHENTICATIONS: Final = ("token", "none")
@@ -35,7 +35,7 @@ class PeerOptions:
             a long poll's wait for new bytes, and has no flag.
 
     Raises:
-        ConfigurationFault: a value cannot be used; the message names its flag.
+        ConfigurationError: a value cannot be used; the message names its flag.
     """
 
     port: int = 0
@@ -49,7 +49,7 @@ class PeerOptions:
 
     def __post_init__(self) -> None:
         if self.authentication not in AUTHENTICATIONS:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"--peer-sync-auth must be token or none: {self.authentication!r}"
             )
         for flag, value, least, most in (
@@ -58,18 +58,18 @@ class PeerOptions:
             ("--peer-sync-streams-per-source", self.streams_per_source, 1, 64),
         ):
             if not least <= value <= most:
-                raise ConfigurationFault(f"{flag} must be from {least} to {most}: {value}")
+                raise ConfigurationError(f"{flag} must be from {least} to {most}: {value}")
         problem = object_name_problem(self.service_account)
         if self.service_account and problem:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"--peer-sync-service-account {problem}: {self.service_account!r}"
             )
         if not self.token_file.is_absolute():
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"--peer-sync-token-file must be an absolute path: {str(self.token_file)!r}"
             )
         if self.port and self.authentication == "token" and not self.service_account:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 "--peer-sync-service-account is required with --peer-sync-auth=token: "
                 "the name of the plugins' ServiceAccount"
             )

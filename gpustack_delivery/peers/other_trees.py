@@ -20,17 +20,17 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.decisions.line.slow_sources import Cooldowns
 from gpustack_delivery.decisions.line.state import READY_SOURCES
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.reuse import SAMPLE_BYTES, AccessProofs, Sample
-from gpustack_delivery.errors import AttemptFault
+from gpustack_delivery.errors import AttemptError
 from gpustack_delivery.peers.client import PeerClient, PeerSource, ask_all, file_url, route
 from gpustack_delivery.peers.directory import HeldTree
 from gpustack_delivery.peers.neighbours import Neighbours
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.sharing import Content
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 COMPARED_TREES: Final = 32
 """How many listings are fetched. Statuses name no repository, so the nearest in size are used."""
@@ -68,7 +68,7 @@ class OtherTrees:
         held.sort(key=lambda digest: abs(trees[digest].size_bytes - size_bytes))
         ask = partial(self._wanted_files, wanted)
         for digest, files in ask_all(ask, held[:COMPARED_TREES], self._cancellation).items():
-            if isinstance(files, AttemptFault):
+            if isinstance(files, AttemptError):
                 continue
             for theirs in files:
                 for entry in wanted.pop(theirs.content, ()):
@@ -123,7 +123,7 @@ class OtherTrees:
             try:
                 listing, _ = self._client.listing(url, digest)
                 return [entry for entry in listing.entries if entry.content in wanted]
-            except AttemptFault as fault:
+            except AttemptError as fault:
                 _log.info("a peer's tree cannot be compared: url=%s %s", url, fault)
         return []
 
@@ -138,6 +138,6 @@ class OtherTrees:
             try:
                 there = file_url(route(url, "trees", digest), path)
                 return self._client.read(there, start, start + len(expected)) == expected
-            except AttemptFault as fault:
+            except AttemptError as fault:
                 _log.info("a peer's file cannot be compared: url=%s %s", url, fault)
         return False

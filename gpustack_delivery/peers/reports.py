@@ -20,19 +20,19 @@ from contextlib import suppress
 from queue import SimpleQueue
 
 from gpustack_delivery.download.cancellation import Cancellation
-from gpustack_delivery.errors import AttemptFault, HostFault
+from gpustack_delivery.errors import AttemptError, HostError
 from gpustack_delivery.host.threads import start
 from gpustack_delivery.peers.client import PeerClient, ask_all, timed_out
 from gpustack_delivery.peers.messages import PeerProgress, ProgressRequest
 
-Outcome = PeerProgress | AttemptFault
+Outcome = PeerProgress | AttemptError
 
 
 class Reports:
     """Asks peers for their download progress. Only the attempt's thread may call it.
 
     Args:
-        url_of: returns a node's base URL, or raises `AttemptFault`. Any thread may call it.
+        url_of: returns a node's base URL, or raises `AttemptError`. Any thread may call it.
 
     Attributes:
         silent: the previous report, if any, of each node whose response is overdue.
@@ -61,7 +61,7 @@ class Reports:
         A node whose response is overdue is left out, and is added to `silent`.
 
         Raises:
-            AttemptFault: `Canceled`.
+            AttemptError: `Canceled`.
         """
         hurried = {node for node in nodes if node in self._previous or node in dispensable}
 
@@ -74,7 +74,7 @@ class Reports:
         outcomes: dict[str, Outcome] = {}
         asked = [node for node in nodes if node not in self.silent]
         for node, outcome in ask_all(ask, asked, self._cancellation).items():
-            if node in hurried and isinstance(outcome, AttemptFault) and timed_out(outcome):
+            if node in hurried and isinstance(outcome, AttemptError) and timed_out(outcome):
                 self._ask_again(node, wanted)
             else:
                 outcomes[node] = self._remember(node, outcome)
@@ -107,12 +107,12 @@ class Reports:
             return client.progress(self._url_of(node), self._digest, again, seconds)
 
         def run() -> None:
-            with suppress(AttemptFault):  # the attempt has ended, and needs no outcome
+            with suppress(AttemptError):  # the attempt has ended, and needs no outcome
                 self._late_outcomes.put((node, ask_all(ask, [node], self._cancellation)[node]))
 
         self.silent[node] = self._previous.get(node)
         name = f"{threading.current_thread().name}/silent"
         try:
             start(threading.Thread(target=run, name=name, daemon=True))
-        except HostFault:
+        except HostError:
             run()

@@ -36,7 +36,8 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from gpustack_delivery.errors import ApiFault, HostFault
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.errors import HostError, KubeError
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.httpd import FileSlice, Request, Response, Server, ServerLimits
 from gpustack_delivery.httpd.certificates import self_signed, server_context
@@ -52,7 +53,6 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.store.layout import digest_of
 from gpustack_delivery.store.markers import encode_listing
 from gpustack_delivery.store.trees import Trees
-from gpustack_delivery.vocabulary.manifest import Manifest
 from gpustack_delivery.waiting import wait_until
 
 _TARGET: Final = re.compile(r"/peer/v1/(trees|partial|nodes)/([^/]*)(?:/files/(.*))?", re.DOTALL)
@@ -64,7 +64,7 @@ _RANGE: Final = re.compile(r"bytes=(\d{0,19})-(\d{0,19})")
 _log = logging.getLogger(__name__)
 
 
-class _ErrorResponse(Exception):
+class _ResponseError(Exception):
     """Ends a request with an error status.
 
     Args:
@@ -99,12 +99,12 @@ class ServingSlots:
         Rule: PS-SRV-01.
 
         Raises:
-            _ErrorResponse: the plugin is stopping, and no slot is free.
+            _ResponseError: the plugin is stopping, and no slot is free.
         """
         with self._changed:
             wait_until(self._clock, self._changed, lambda: self._free > 0 or self._closed)
             if not self._free:
-                raise _ErrorResponse(503, "the plugin is stopping")
+                raise _ResponseError(503, "the plugin is stopping")
             self._free -= 1
         try:
             yield
@@ -127,7 +127,7 @@ class PeerServer:
         address: the host and port to listen on; port 0 takes a free one.
         roster: returns a digest's `Roster` as JSON, or None if the API server fails.
         slots: limits the concurrent file responses.
-        authenticate: checks a bearer token, and may raise `ApiFault`. None turns the check off.
+        authenticate: checks a bearer token, and may raise `KubeError`. None turns the check off.
         suspect: is called with a tree's digest when a peer reports, with `SUSPECT_HEADER`, that it
             has read wrong bytes from the tree.
     """
@@ -184,14 +184,14 @@ class PeerServer:
         try:
             self._check_caller(request)
             if request.method not in ("GET", "HEAD"):
-                raise _ErrorResponse(405, "only GET is answered", ("Allow", "GET, HEAD"))
+                raise _ResponseError(405, "only GET is answered", ("Allow", "GET, HEAD"))
             return self._route(request)
-        except _ErrorResponse as refusal:
+        except _ResponseError as refusal:
             return _error_response(refusal)
-        except HostFault as fault:
+        except HostError as fault:
             _log.warning("a peer is not served: %s detail=%s", fault, fault.detail)
             # Not 503: callers take that for an outage of the API server, and wait for this node.
-            return _error_response(_ErrorResponse(500, "the cache cannot be read"))
+            return _error_response(_ResponseError(500, "the cache cannot be read"))
 
     def _check_caller(self, request: Request) -> None:
         """Require a plugin's bearer token. This comes before routing, so it covers unknown paths.
@@ -204,10 +204,10 @@ class PeerServer:
         try:
             if found is not None and self._authenticate(Token(found[1])):
                 return
-        except ApiFault as fault:
+        except KubeError as fault:
             _log.warning("a peer's token could not be reviewed: %s (%s)", fault, fault.detail)
-            raise _ErrorResponse(503, "the token cannot be reviewed now, ask again") from None
-        raise _ErrorResponse(401, "a plugin's token is required", ("WWW-Authenticate", "Bearer"))
+            raise _ResponseError(503, "the token cannot be reviewed now, ask again") from None
+        raise _ResponseError(401, "a plugin's token is required", ("WWW-Authenticate", "Bearer"))
 
     def _route(self, request: Request) -> Response:
         """Respond to an authenticated request, according to its path.
@@ -219,15 +219,15 @@ class PeerServer:
         """
         target = _TARGET.fullmatch(request.path)
         if target is None or (target[1] == "nodes" and target[3] is not None):
-            raise _ErrorResponse(404, "there is nothing here")
+            raise _ResponseError(404, "there is nothing here")
         kind, name, path = target.groups()
         digest = digest_of(name)
         if digest is None:
-            raise _ErrorResponse(400, "a tree is named by the 64 hex digits of its digest")
+            raise _ResponseError(400, "a tree is named by the 64 hex digits of its digest")
         if kind == "nodes":
             roster = self._roster(digest)
             if roster is None:
-                raise _ErrorResponse(503, "the API server cannot be asked now, ask again")
+                raise _ResponseError(503, "the API server cannot be asked now, ask again")
             return _json(roster)
         if SUSPECT_HEADER in request.headers:
             self._suspect(digest)
@@ -244,15 +244,15 @@ class PeerServer:
                 return self._listing(digest, folder)
             return self._file(request, digest, folder / "tree", path)
         if download is None or path is None:
-            raise _ErrorResponse(404, "the tree is not published on this node")
+            raise _ResponseError(404, "the tree is not published on this node")
         return self._partial_file(request, download, path)
 
     def _listing(self, digest: str, folder: Path) -> Response:
         manifest = self._trees.manifest(digest)
         if manifest is None:
             if exists(folder / "manifest.json"):
-                raise _ErrorResponse(500, "the stored listing is damaged")
-            raise _ErrorResponse(404, "the tree has no stored listing")
+                raise _ResponseError(500, "the stored listing is damaged")
+            raise _ResponseError(404, "the tree has no stored listing")
         return _json(encode_listing(manifest, self._trees.audience(digest)))
 
     def _progress(self, request: Request, digest: str, download: ServedDownload | None) -> Response:
@@ -261,7 +261,7 @@ class PeerServer:
         try:
             wanted = msgspec.json.decode(header or "{}", type=ProgressRequest)
         except (msgspec.DecodeError, RecursionError):
-            raise _ErrorResponse(400, f"{PROGRESS_HEADER} cannot be read") from None
+            raise _ResponseError(400, f"{PROGRESS_HEADER} cannot be read") from None
         if download is not None:
             progress = download.progress(wanted)
             if progress is not None:
@@ -272,7 +272,7 @@ class PeerServer:
         # A plugin that lacks this route responds with 404 even while it downloads. Callers that
         # send the header get 410 instead, so that they can tell the two cases apart.
         status = 410 if header else 404
-        raise _ErrorResponse(status, "the tree is not downloaded on this node")
+        raise _ResponseError(status, "the tree is not downloaded on this node")
 
     def _file(self, request: Request, digest: str, tree: Path, encoded: str) -> Response:
         part = _resolve_range(request, self._trees.manifest(digest), encoded)
@@ -282,7 +282,7 @@ class PeerServer:
                 return _open_published(tree, part)
             except OSError as error:
                 _log.error("a published file cannot be read: digest=%s error=%s", digest, error)
-                raise _ErrorResponse(500, "the file cannot be read") from None
+                raise _ResponseError(500, "the file cannot be read") from None
 
         return self._send(part, open_descriptor)
 
@@ -294,7 +294,7 @@ class PeerServer:
         """
         ingest = download.ingest()
         if ingest is None:
-            raise _ErrorResponse(503, "the tree is not listed yet")
+            raise _ResponseError(503, "the tree is not listed yet")
         manifest = ingest.manifest
         part = _resolve_range(request, manifest, encoded)
         entry = manifest.by_path[part.path]
@@ -309,11 +309,11 @@ class PeerServer:
                 folder = self._trees.directory(manifest.digest)
                 if folder is not None:
                     return _open_published(folder / "tree", part)
-            raise _ErrorResponse(503, "the file is not there now")
+            raise _ResponseError(503, "the file is not there now")
 
         readable = download.readable(ingest, entry, part.end)
         if readable < part.end and (part.status == 200 or readable <= part.start):
-            raise _ErrorResponse(503, "that part has not arrived")
+            raise _ResponseError(503, "that part has not arrived")
         return self._send(replace(part, end=min(part.end, readable)), open_descriptor)
 
     def _send(self, part: _Range, open_descriptor: Callable[[], int]) -> Response:
@@ -353,11 +353,11 @@ def _resolve_range(request: Request, manifest: Manifest | None, encoded: str) ->
     Rule: PS-SRV-03.
 
     Raises:
-        _ErrorResponse: the file is not listed, or it ends before the range begins.
+        _ResponseError: the file is not listed, or it ends before the range begins.
     """
     path = unquote_to_bytes(encoded).decode("utf-8", "surrogateescape")
     if manifest is None or path not in manifest.by_path:
-        raise _ErrorResponse(404, "the tree has no such file")
+        raise _ResponseError(404, "the tree has no such file")
     size_bytes = manifest.by_path[path].size_bytes
     wanted = _parse_range(request, size_bytes)
     if wanted is None:
@@ -375,7 +375,7 @@ def _parse_range(request: Request, size: int) -> tuple[int, int] | None:
     Rule: PS-SRV-01.
 
     Raises:
-        _ErrorResponse: the file ends before the range begins.
+        _ResponseError: the file ends before the range begins.
     """
     found = _RANGE.fullmatch((request.headers.get("Range") or "").strip())
     if found is None or request.method != "GET" or "If-Range" in request.headers:
@@ -393,7 +393,7 @@ def _parse_range(request: Request, size: int) -> tuple[int, int] | None:
         start = max(0, size - int(last))
         end = size
     if start >= end:
-        raise _ErrorResponse(416, "the file ends before that", ("Content-Range", f"bytes */{size}"))
+        raise _ResponseError(416, "the file ends before that", ("Content-Range", f"bytes */{size}"))
     return start, end
 
 
@@ -427,7 +427,7 @@ def _json(body: bytes) -> Response:
     return Response(200, [("Content-Type", "application/json")], body)
 
 
-def _error_response(error: _ErrorResponse) -> Response:
+def _error_response(error: _ResponseError) -> Response:
     body = msgspec.json.encode({"error": str(error)})
     headers = [("Content-Type", "application/json"), *error.headers]
     return Response(error.status, headers, body)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from gpustack_delivery.download.cancellation import Cancellation
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.peers.client import PeerClient
 from gpustack_delivery.peers.closed_ports import ClosedPorts
 from gpustack_delivery.peers.directory import Directory
@@ -78,13 +78,13 @@ class PeerSync:
         Rule: PS-OFF-01.
 
         Raises:
-            ConfigurationFault: the address is in use, or does not belong to this host.
+            ConfigurationError: the address is in use, or does not belong to this host.
         """
         self._client.credential()
         try:
             self._server.start()
         except OSError as error:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"cannot listen on {self._address}: {error.strerror}"
             ) from error
         self._ports.start()

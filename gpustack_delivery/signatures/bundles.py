@@ -14,15 +14,15 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ec import ECDSA, EllipticCurvePublicKey
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.api_types.wire import parse_untrusted
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.signatures.chains import (
     MAX_CERTIFICATES,
-    ChainRefused,
-    NoChain,
+    ChainRefusedError,
+    NoChainError,
     certified_key,
 )
 from gpustack_delivery.signatures.policy import CURVE_HASHES, CertifiedSubject, TrustedSigner
-from gpustack_delivery.vocabulary.wire import parse_untrusted
 
 SIGN_AGAIN: Final = (
     "verify it with its own tool, and then sign the model with a key that this namespace trusts, "
@@ -71,16 +71,16 @@ class _Envelope:
         return b"DSSEv1 %d %b %d %b" % (len(kind), kind, len(self.payload), self.payload)
 
 
-def not_signed(message: str) -> HubFault:
+def not_signed(message: str) -> SourceError:
     """Return a `NotSigned` fault."""
-    return HubFault(ResolutionReason.NOT_SIGNED, message)
+    return SourceError(ResolutionReason.NOT_SIGNED, message)
 
 
 def verify_bundle(content: bytes, signers: Iterable[TrustedSigner], now: float) -> Statement:
     """Verify a Sigstore bundle against the trusted signers, and return what it signs.
 
     Raises:
-        HubFault: `NotSigned` unless one of the signers has made it.
+        SourceError: `NotSigned` unless one of the signers has made it.
     """
     try:
         envelope = _read_envelope(content)
@@ -90,7 +90,7 @@ def verify_bundle(content: bytes, signers: Iterable[TrustedSigner], now: float) 
         raise _refused("it is half written, or no bundle of model-signing 1 or cosign 3") from None
 
 
-def _refused(why: str) -> HubFault:
+def _refused(why: str) -> SourceError:
     return not_signed(f"the signature is refused: {why}")
 
 
@@ -110,16 +110,16 @@ def _find_signer(
     """Return the first signer whose key verifies one of the envelope's signatures.
 
     Raises:
-        HubFault: `NotSigned` if there is none.
+        SourceError: `NotSigned` if there is none.
     """
     why = _describe_unknown_signer(envelope.certificates)
     signed = envelope.signed_bytes()
     for signer in signers:
         try:
             key = _trusted_key(signer, envelope, now)
-        except NoChain:
+        except NoChainError:
             continue
-        except ChainRefused as refused:
+        except ChainRefusedError as refused:
             why = str(refused)
             continue
         if any(_verifies(key, signature, signed) for signature in envelope.signatures):

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_public_key
 
-from gpustack_delivery.vocabulary.artifact import signer_label
+from gpustack_delivery.api_types.artifact import signer_label
 
 CURVE_HASHES: Final = {
     "secp256r1": hashes.SHA256(),

@@ -12,7 +12,7 @@ from base64 import b64encode
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.hub_api import call, unavailable, unexpected_response
@@ -28,7 +28,7 @@ def advertised_commit(http: Http, repository: str, revision: str, token: Token |
     Rule: AR-MS-01.
 
     Raises:
-        HubFault: always `SourceUnavailable`, even for a denial, because the hub's API has just
+        SourceError: always `SourceUnavailable`, even for a denial, because the hub's API has just
             resolved this revision.
     """
     headers = {"User-Agent": "git/2.39", "Accept": _MEDIA_TYPE}
@@ -39,7 +39,7 @@ def advertised_commit(http: Http, repository: str, revision: str, token: Token |
     url = f"{repository}/info/refs?service=git-upload-pack"
     try:
         response = call(http, "GET", url, None, headers=headers)
-    except HubFault as fault:
+    except SourceError as fault:
         failure = unavailable(
             f"git: {fault}", answered=fault.answered, pause_seconds=fault.pause_seconds
         )

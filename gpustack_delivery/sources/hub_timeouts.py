@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.threads import start
 from gpustack_delivery.net.open_requests import OpenRequest, tracked_by
 from gpustack_delivery.ports import Clock
@@ -62,7 +62,7 @@ class HubTimeouts:
         """Track this thread's requests as one operation, and abort them when its time is up.
 
         Raises:
-            HostFault: the timer thread cannot be started.
+            HostError: the timer thread cannot be started.
         """
         open_request = HubCall()
         began = self._clock.monotonic()
@@ -73,7 +73,7 @@ class HubTimeouts:
             self._open_requests.add(open_request)
         try:
             start(watcher)
-        except HostFault:
+        except HostError:
             with self._changed:
                 self._open_requests.remove(open_request)
             raise

@@ -6,15 +6,15 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.sources.buckets.hub import Buckets
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.modelscope import ModelScope
 from gpustack_delivery.sources.oci import Registries
-from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.sources import HubKind
 
 _CLIENTS: Final[Mapping[HubKind, Callable[[str, Http], Hub]]] = {
     HubKind.HUGGING_FACE: HuggingFace,
@@ -30,9 +30,9 @@ def new_hub(kind: HubKind, access: HubAccess, http: Http) -> Hub:
     """Return the client of a hub at its configured endpoint.
 
     Raises:
-        ConfigurationFault: the endpoint is missing or invalid.
+        ConfigurationError: the endpoint is missing or invalid.
     """
     endpoint = access.endpoint(kind)
     if not endpoint and kind.record.is_model_hub:
-        raise ConfigurationFault(f"the node's configuration names no {kind.record.title} endpoint")
+        raise ConfigurationError(f"the node's configuration names no {kind.record.title} endpoint")
     return _CLIENTS[kind](endpoint, http)

@@ -9,11 +9,11 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.causes import Cause
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.sources.hub_api import invalid, unavailable
 from gpustack_delivery.sources.listing import Tree
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 _UNREADABLE: Final = "the hub's tree cannot be read"
 _MASKED: Final = "*" * 64
@@ -78,7 +78,7 @@ def read_path(item: Any) -> tuple[str, bool]:
     Rules: AR-HF-02, NS-FR-02.
 
     Raises:
-        HubFault: `AccessDenied` if its LFS digest is masked, as in a gated repository, and
+        SourceError: `AccessDenied` if its LFS digest is masked, as in a gated repository, and
             `SourceUnavailable` if the entry cannot be read.
     """
     if not (isinstance(item, dict) and "type" in item and isinstance(item.get("path"), str)):
@@ -86,7 +86,7 @@ def read_path(item: Any) -> tuple[str, bool]:
     lfs = item.get("lfs")
     if isinstance(lfs, dict) and lfs.get("oid") == _MASKED:
         message = f"{Cause.GATED}: its listing hides the digests"
-        raise HubFault(ResolutionReason.ACCESS_DENIED, message).because(Cause.GATED).in_public()
+        raise SourceError(ResolutionReason.ACCESS_DENIED, message).because(Cause.GATED).in_public()
     return item["path"], item["type"] == "directory"
 
 
@@ -96,7 +96,7 @@ def _read_file(item: Any) -> ManifestEntry:
     Rules: AR-DIG-01, AR-DIG-02.
 
     Raises:
-        HubFault: `InvalidManifest` if the entry is no file, or its LFS size is not its size.
+        SourceError: `InvalidManifest` if the entry is no file, or its LFS size is not its size.
     """
     path, _ = read_path(item)
     if item["type"] != "file":

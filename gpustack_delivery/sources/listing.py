@@ -10,10 +10,10 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns, check_walked
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.sources.hub_api import unavailable
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns, check_walked
 
 # A gated repository may show these files to everybody.
 _MODEL_CARD: Final = re.compile(
@@ -37,7 +37,7 @@ class Tree:
         """Yield the folders to list: the root (""), then each needed one without known entries.
 
         Raises:
-            HubFault: the caller listed a folder and found nothing in it.
+            SourceError: the caller listed a folder and found nothing in it.
         """
         yield ""
         while waiting := sorted(self._unopened):
@@ -56,7 +56,7 @@ class Tree:
         """Count a page against the limit on listed entries; an empty page counts as one entry.
 
         Raises:
-            HubFault: `ManifestTooLarge`.
+            SourceError: `ManifestTooLarge`.
         """
         self._counted += max(1, entries)
         check_walked(self._counted)
@@ -109,7 +109,7 @@ def probed_path(
         list_tree: walks the whole commit; called only if the root has no such file.
 
     Raises:
-        HubFault: `EmptyManifest`.
+        SourceError: `EmptyManifest`.
     """
     search = _Search(patterns)
     for path in at_root:
@@ -117,7 +117,7 @@ def probed_path(
     if all(map(_MODEL_CARD.fullmatch, search.paths)):
         list_tree(search)
     if not search.paths:
-        raise HubFault(ResolutionReason.EMPTY_MANIFEST, "the commit holds no selected file")
+        raise SourceError(ResolutionReason.EMPTY_MANIFEST, "the commit holds no selected file")
     return search.paths[0]
 
 

@@ -27,7 +27,7 @@ def next_page(endpoint: str, response: HttpResponse) -> str | None:
     Rule: AR-HF-03.
 
     Raises:
-        HubFault: the link cannot be read, or leads to another host.
+        SourceError: the link cannot be read, or leads to another host.
     """
     target = _next_link(response.headers.get("Link", ""))
     if not target:

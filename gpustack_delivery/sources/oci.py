@@ -15,9 +15,13 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import urljoin
 
+from gpustack_delivery.api_types.manifest import ManifestEntry, is_digest, scoped_digest
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Omission, Patterns
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources.registries import REPOSITORY, REVISION
 from gpustack_delivery.causes import Cause, is_web_page
 from gpustack_delivery.decisions.refusals import ServerKind, registry_message
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
@@ -36,10 +40,6 @@ from gpustack_delivery.sources.hub_api import (
     within_limit,
 )
 from gpustack_delivery.sources.oci_login import RegistryLogin
-from gpustack_delivery.vocabulary.manifest import ManifestEntry, is_digest, scoped_digest
-from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Omission, Patterns
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.sources.registries import REPOSITORY, REVISION
 
 MANIFEST_BYTES: Final = 4 << 20
 """The largest manifest that we read. The OCI specification asks registries to accept this size."""
@@ -127,7 +127,7 @@ class Registries(Hub):
         """
         login = self.signer(repository, token)
 
-        def refusal(entry: ManifestEntry, response: HttpResponse) -> HubFault:
+        def refusal(entry: ManifestEntry, response: HttpResponse) -> SourceError:
             fault = _refusal(response, login)
             if fault.reason is ResolutionReason.REVISION_NOT_FOUND:
                 fault.reword(f"the repository lacks the blob of {entry.path!a:.200}; push it again")
@@ -158,7 +158,7 @@ class Registries(Hub):
         """Yield the Sigstore bundles among an OCI manifest's referrers, where cosign 3 puts them.
 
         Raises:
-            HubFault: also `NotSigned`, if there is only a signature of another kind.
+            SourceError: also `NotSigned`, if there is only a signature of another kind.
         """
         login = self.signer(repository, token)
         blobs = []
@@ -213,7 +213,7 @@ class Registries(Hub):
         """Return the decoded OCI manifest of a tag or digest, or {} if there is none."""
         try:
             return dict(decode(self.manifest(repository, revision, token), dict))
-        except HubFault as fault:
+        except SourceError as fault:
             if fault.reason is not ResolutionReason.REVISION_NOT_FOUND:
                 raise
             return {}
@@ -335,7 +335,7 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
     return ManifestEntry(path.removeprefix("./"), size, scoped)
 
 
-def _refusal(response: HttpResponse, login: RegistryLogin) -> HubFault:
+def _refusal(response: HttpResponse, login: RegistryLogin) -> SourceError:
     fault = refusal_of(response, ServerKind.REGISTRY)
     if response.status == 401 and login.refusal:
         return with_reason(fault, login.refusal)

@@ -22,7 +22,7 @@ from gpustack_delivery.decisions.endpoints import NamedEndpoint
 from gpustack_delivery.decisions.refusals import ServerKind, is_too_long, judge, registry_message
 from gpustack_delivery.decisions.settings import OCI_REGISTRIES
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.net.http import CredentialFault, Http, RateLimited, TransportFault
+from gpustack_delivery.net.http import CredentialError, Http, RateLimitedError, TransportError
 from gpustack_delivery.net.signing import TOO_LONG, header_value
 from gpustack_delivery.ports import Signer
 from gpustack_delivery.redaction import Token
@@ -57,7 +57,7 @@ class RegistryLogin(Signer):
         """Log in as a WWW-Authenticate header asks, preferring `Bearer`; return whether it worked.
 
         Raises:
-            TransportFault: the token service is not on an allowed host, or has failed.
+            TransportError: the token service is not on an allowed host, or has failed.
         """
         offered = _challenges(challenge)
         answer = None
@@ -99,7 +99,7 @@ class RegistryLogin(Signer):
     def _bearer(self, challenge: Mapping[str, str]) -> tuple[str, Token] | None:
         realm = challenge.get("realm", "")
         if not self.may_follow(realm):
-            raise TransportFault(self.out_of_bounds(realm, "token service"))
+            raise TransportError(self.out_of_bounds(realm, "token service"))
         query = {}
         if "service" in challenge:
             query["service"] = challenge["service"]
@@ -108,7 +108,7 @@ class RegistryLogin(Signer):
         url = realm + separator + urlencode(query)
         try:
             return self._ask_for_token(url)
-        except TransportFault as fault:
+        except TransportError as fault:
             fault.redirected_to = urlsplit(url).netloc
             fault.where = "at the registry's token service"
             raise
@@ -119,9 +119,9 @@ class RegistryLogin(Signer):
             "GET", url, headers=headers, follow=False, limit_bytes=_TOKEN_BYTES
         )
         if response.status == 429:
-            raise RateLimited(response.pause_seconds)
+            raise RateLimitedError(response.pause_seconds)
         if is_too_long(response.status, headers.values()):
-            raise CredentialFault(f"{TOO_LONG}, HTTP {response.status}")
+            raise CredentialError(f"{TOO_LONG}, HTTP {response.status}")
         if judge(ServerKind.REGISTRY_LOGIN, response) is not ResolutionReason.SOURCE_UNAVAILABLE:
             self.refusal = registry_message(response)
             return None
@@ -136,7 +136,7 @@ class RegistryLogin(Signer):
         if is_web_page(response.headers):
             what = Cause.WEB_PAGE
             cause = Cause.WEB_PAGE
-        fault = TransportFault(f"{what}, HTTP {response.status}")
+        fault = TransportError(f"{what}, HTTP {response.status}")
         raise fault.because(cause_of_status(response.status) or cause)
 
 

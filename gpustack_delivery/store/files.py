@@ -8,7 +8,7 @@ it. `write_record` also syncs it. Mounting a cached tree uses only `write_unsync
 journaling filesystem an fsync waits for the writes of running downloads.
 
 A missing or malformed record is read as None, and the caller decides what that means. An I/O error
-raises a HostFault instead, so that a failing disk is never mistaken for a missing record.
+raises a HostError instead, so that a failing disk is never mistaken for a missing record.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from gpustack_delivery.errors import DiskFault, FailureReason, HostFault, as_host_fault
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.errors import DiskError, FailureReason, HostError, as_host_error
 from gpustack_delivery.host.paths import exists, is_dir, is_symlink, lexists
 from gpustack_delivery.host.platforms import UNSUPPORTED
 from gpustack_delivery.ports import Disk
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.resources import Json
 
 FILE_MODE: Final = 0o644
 FOLDER_MODE: Final = 0o755
@@ -55,7 +55,7 @@ def subfolders(parent: Path) -> list[Path]:
     """Return the subfolders of `parent`, sorted by name; none if `parent` is missing.
 
     Raises:
-        HostFault: the folder cannot be read.
+        HostError: the folder cannot be read.
     """
     return _children(parent, lambda entry: entry.is_dir(follow_symlinks=False))
 
@@ -64,13 +64,13 @@ def record_paths(parent: Path) -> list[Path]:
     """Return the JSON files in `parent`, sorted by name; none if `parent` is missing.
 
     Raises:
-        HostFault: the folder cannot be read.
+        HostError: the folder cannot be read.
     """
     return _children(parent, lambda entry: entry.name.endswith(".json"))
 
 
 def _children(parent: Path, wanted: Callable[[os.DirEntry[str]], bool]) -> list[Path]:
-    with as_host_fault("the cache cannot be read"):
+    with as_host_error("the cache cannot be read"):
         try:
             with os.scandir(parent) as entries:
                 return sorted(Path(entry.path) for entry in entries if wanted(entry))
@@ -206,7 +206,7 @@ def in_folders(path: Path, create: Callable[[], _T]) -> _T:
 
 
 def check_names(tree: Path, manifest: Manifest) -> None:
-    """Raise a HostFault if a file's path or name would be too long in a tree at this location."""
+    """Raise a HostError if a file's path or name would be too long in a tree at this location."""
     stated = 0  # many FUSE mounts state no limit
     with if_supported():
         stated = os.pathconf(tree.parent, "PC_NAME_MAX")
@@ -216,29 +216,29 @@ def check_names(tree: Path, manifest: Manifest) -> None:
         path = entry.path.encode()
         if len(path) > path_bytes or max(map(len, path.split(b"/"))) > name_bytes:
             message = "a file's path, or a name in it, is longer than the filesystem allows"
-            raise HostFault(message, detail=f"path={entry.path!r}")
+            raise HostError(message, detail=f"path={entry.path!r}")
 
 
-def disk_fault(error: OSError | HostFault) -> DiskFault:
-    """Convert a filesystem error to the DiskFault with which a download attempt fails."""
+def disk_fault(error: OSError | HostError) -> DiskError:
+    """Convert a filesystem error to the DiskError with which a download attempt fails."""
     cause = error if isinstance(error, OSError) else error.__cause__
     detail = getattr(error, "detail", "") or str(error)
     if not isinstance(cause, OSError):
-        return DiskFault(FailureReason.SOURCE_UNAVAILABLE, str(error), detail=detail)
+        return DiskError(FailureReason.SOURCE_UNAVAILABLE, str(error), detail=detail)
     name = errno.errorcode.get(cause.errno or 0, "unknown error")
     if cause.errno in _FULL:
         message = f"the disk is full, in bytes or in inodes: {name}"
-        return DiskFault(FailureReason.INSUFFICIENT_CAPACITY, message, detail=detail)
+        return DiskError(FailureReason.INSUFFICIENT_CAPACITY, message, detail=detail)
     message = f"the node's disk failed: {name}"
-    return DiskFault(FailureReason.SOURCE_UNAVAILABLE, message, detail=detail)
+    return DiskError(FailureReason.SOURCE_UNAVAILABLE, message, detail=detail)
 
 
 @contextmanager
-def as_disk_fault() -> Iterator[None]:
-    """Raise the errors of the filesystem as a DiskFault."""
+def as_disk_error() -> Iterator[None]:
+    """Raise the errors of the filesystem as a DiskError."""
     try:
         yield
-    except (OSError, HostFault) as error:
+    except (OSError, HostError) as error:
         raise disk_fault(error) from error
 
 
@@ -251,7 +251,7 @@ def write_record(path: Path, record: Json, disk: Disk) -> None:
     """Write a JSON file atomically and durably.
 
     Raises:
-        HostFault: a filesystem call failed; the previous record is intact.
+        HostError: a filesystem call failed; the previous record is intact.
     """
     write_durably(path, msgspec.json.encode(record), disk)
 
@@ -260,10 +260,10 @@ def write_unsynced(path: Path, record: Json) -> None:
     """Write a JSON file atomically; it survives a kill, but a power loss may drop or damage it.
 
     Raises:
-        HostFault: a filesystem call failed; the previous record is intact.
+        HostError: a filesystem call failed; the previous record is intact.
     """
     temporary = path.with_name(path.name + ".tmp")
-    with as_host_fault("a record cannot be written"):
+    with as_host_error("a record cannot be written"):
         write_new_file(temporary, msgspec.json.encode(record), 0o600)
         temporary.replace(path)
 
@@ -271,7 +271,7 @@ def write_unsynced(path: Path, record: Json) -> None:
 def write_durably(path: Path, content: bytes, disk: Disk, *, mode: int = 0o600) -> None:
     """Write a small file atomically and durably; see `write_record`."""
     temporary = path.with_name(path.name + ".tmp")
-    with as_host_fault("a record cannot be written"):
+    with as_host_error("a record cannot be written"):
         write_new_file(temporary, content, mode)
         disk.sync_file(temporary)
         # A faulty filesystem can drop a write without an error. If an incomplete marker replaced
@@ -369,9 +369,9 @@ def read_content(path: Path) -> bytes:
     """Return a small file's content, which is empty if there is no such file.
 
     Raises:
-        HostFault: the file cannot be read.
+        HostError: the file cannot be read.
     """
-    with as_host_fault("a record cannot be read"):
+    with as_host_error("a record cannot be read"):
         try:
             return content_of(path)
         except OSError as error:
@@ -384,7 +384,7 @@ def read_record(path: Path) -> Json | None:
     """Return the JSON object in a file, or None if the file is missing or holds none.
 
     Raises:
-        HostFault: the file cannot be read.
+        HostError: the file cannot be read.
     """
     content = read_content(path)
     if not content:
@@ -398,7 +398,7 @@ def read_record(path: Path) -> Json | None:
 
 def try_read_record(path: Path) -> Json | None:
     """Return the JSON object in a file, or None; an I/O error is logged instead of raised."""
-    with log_host_fault("record ignored"):
+    with log_host_error("record ignored"):
         return read_record(path)
     return None
 
@@ -407,16 +407,16 @@ def remove_record(path: Path) -> None:
     """Remove a JSON file, if it exists. A power loss may bring it back.
 
     Raises:
-        HostFault: a filesystem call failed.
+        HostError: a filesystem call failed.
     """
-    with as_host_fault("a record cannot be removed"):
+    with as_host_error("a record cannot be removed"):
         path.unlink(missing_ok=True)
 
 
 @contextmanager
-def log_host_fault(message: str) -> Iterator[None]:
-    """Log and suppress a HostFault, for a step whose failure must not fail the caller."""
+def log_host_error(message: str) -> Iterator[None]:
+    """Log and suppress a HostError, for a step whose failure must not fail the caller."""
     try:
         yield
-    except HostFault as fault:
+    except HostError as fault:
         _log.error("%s: %s detail=%s", message, fault, fault.detail)

@@ -11,11 +11,11 @@ import threading
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.host.keyed_locks import KeyedLocks
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.markers import read_listing
-from gpustack_delivery.vocabulary.manifest import Manifest
 
 _IDLE_SECONDS: Final = 60.0
 
@@ -41,7 +41,7 @@ class Listings:
             keep: whether to keep the manifest in memory for later calls.
 
         Raises:
-            HostFault: the manifest cannot be read.
+            HostError: the manifest cannot be read.
         """
         with self._reading.locked(digest):
             kept = self._kept.get(digest)

@@ -23,12 +23,12 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.paths import is_dir
-from gpustack_delivery.store.files import FILE_MODE, log_host_fault, open_nofollow, set_mode, walk
+from gpustack_delivery.store.files import FILE_MODE, log_host_error, open_nofollow, set_mode, walk
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.markers import Marker, may_list, read_listing
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 
 SMALL_BYTES: Final = 4096
 """Files up to this size are not worth sharing."""
@@ -111,7 +111,7 @@ def published_copies(
     for marker in sorted(markers, key=lambda one: one.published_at):
         digest = marker.digest
         folder = published / hex_of(digest)
-        with log_host_fault(f"no file is taken from {digest}"):
+        with log_host_error(f"no file is taken from {digest}"):
             if not may_list(folder, hashes):
                 continue
             manifest = read_listing(folder, digest)

@@ -16,12 +16,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.audience import EVERYONE, NOBODY, UNRECORDED, Audience
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.node_store import ByteSource
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.store.files import FILE_MODE
 from gpustack_delivery.store.incoming.state import StateFolder, checkpoint_of
-from gpustack_delivery.vocabulary.audience import EVERYONE, NOBODY, UNRECORDED, Audience
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.node_store import ByteSource
-from gpustack_delivery.vocabulary.resources import Json
 
 WRITER: Final = 2
 """The version of the code that writes files, which is stored in each marker. Increase it when files

@@ -31,7 +31,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.errors import AttemptFault, HostFault, as_host_fault
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.errors import AttemptError, HostError, as_host_error
 from gpustack_delivery.host.keyed_locks import KeyedLocks
 from gpustack_delivery.host.paths import exists, glob
 from gpustack_delivery.store.checks.comparing import compare_folder, restore_permissions
@@ -47,11 +49,9 @@ from gpustack_delivery.store.files import (
     write_new_file,
 )
 from gpustack_delivery.store.ingest import Ingest
-from gpustack_delivery.store.sealed import DamagedCopy
+from gpustack_delivery.store.sealed import DamagedCopyError
 from gpustack_delivery.store.sharing import allows_links, share
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.sources import HubSource
 
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 # `refs/main` is always a file, so nothing can be created below it.
@@ -61,7 +61,7 @@ _REFERENCE: Final = re.compile(r"(?!main/|.*\.\.)[\w.+-]{1,100}(/[\w.+-]{1,100})
 _building: Final = KeyedLocks()
 
 RoomFor = Callable[[str, int], AbstractContextManager[None]]
-"""Reserves a number of bytes on the cache's disk under a key, or raises a HostFault."""
+"""Reserves a number of bytes on the cache's disk under a key, or raises a HostError."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,11 +104,11 @@ class HubCacheView:
         """Return whether the view has its refs and the tree's files, all unchanged since the build.
 
         Raises:
-            HostFault: the view cannot be read.
+            HostError: the view cannot be read.
         """
         judgement = judge(self._check)
         if judgement.state is State.UNKNOWN:
-            raise HostFault(f"the files in a hub cache's layout cannot be read: {judgement.reason}")
+            raise HostError(f"the files in a hub cache's layout cannot be read: {judgement.reason}")
         return judgement.intact
 
     def _check(self) -> Judgement:
@@ -146,11 +146,11 @@ class HubCacheView:
         """Build the view unless it is already intact. A failed build leaves no files behind.
 
         Raises:
-            HostFault: a filesystem call failed, or there is no room for the copies.
-            DamagedCopy: a file of the tree that had to be copied is damaged.
+            HostError: a filesystem call failed, or there is no room for the copies.
+            DamagedCopyError: a file of the tree that had to be copied is damaged.
         """
         failure = "the files cannot be put into a hub cache's layout"
-        with _building.locked(str(self._top)), as_host_fault(failure):
+        with _building.locked(str(self._top)), as_host_error(failure):
             if self.is_intact():
                 return
             unfinished = self._top.with_suffix(".new")
@@ -197,11 +197,11 @@ class HubCacheView:
                 for entry in entries:
                     with (self.tree / entry.path).open("rb", buffering=0) as file:
                         if not ingest.copy(entry, file.readinto):
-                            raise DamagedCopy(f"{entry.path!r}: its copy has another digest")
+                            raise DamagedCopyError(f"{entry.path!r}: its copy has another digest")
                 return ingest.seal(published_at=0).directory
-        except AttemptFault as fault:
+        except AttemptError as fault:
             message = f"the files cannot be copied for this layout: {fault}"
-            raise HostFault(message, detail=fault.detail) from fault
+            raise HostError(message, detail=fault.detail) from fault
 
     @property
     def _top(self) -> Path:
@@ -226,7 +226,7 @@ def compare_view(view: Path, manifest: Manifest) -> Judgement:
     """Check a Hugging Face cache view's `main` ref, and its files' metadata against a manifest.
 
     Raises:
-        OSError, HostFault: the view cannot be read.
+        OSError, HostError: the view cannot be read.
     """
     repositories = [one for one in subfolders(view) if one.match("models--*")]
     repository = repositories[0] if repositories else view

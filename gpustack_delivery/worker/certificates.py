@@ -25,13 +25,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from gpustack_delivery.api_types.resources import SECRETS
 from gpustack_delivery.errors import (
-    AlreadyExists,
-    ConfigurationFault,
-    Conflict,
+    AlreadyExistsError,
+    ConfigurationError,
+    ConflictError,
     DeliveryError,
-    Forbidden,
-    Invalid,
+    ForbiddenError,
+    InvalidError,
 )
 from gpustack_delivery.host.paths import exists, glob, is_dir
 from gpustack_delivery.httpd.certificates import (
@@ -48,7 +49,6 @@ from gpustack_delivery.httpd.certificates import (
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Clock, Kube
-from gpustack_delivery.vocabulary.resources import SECRETS
 
 _CERTIFICATE: Final = "tls.crt"
 _KEY: Final = "tls.key"
@@ -79,8 +79,8 @@ class CertificateSource(Protocol):
         """Return the certificate as it is now.
 
         Raises:
-            ConfigurationFault: there is none that could be used.
-            ApiFault: the API request failed.
+            ConfigurationError: there is none that could be used.
+            KubeError: the API request failed.
         """
 
 
@@ -109,11 +109,11 @@ class CertificateDirectory:
                 f"the certificate directory {self._path} must hold readable tls.crt and tls.key: "
                 f"{self._describe(error)}"
             )
-            raise ConfigurationFault(message) from None
+            raise ConfigurationError(message) from None
         try:
             identity = _read_identity(certificate, key, ca)
         except ValueError as error:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"in the certificate directory {self._path}, {error}"
             ) from None
         self._warn(identity.pair.certificate_pem, identity.ca_pem)
@@ -161,10 +161,10 @@ class SharedSecret:
                 if secret is None:
                     return self._create()
                 return self._ensure_hosts(secret)
-            except (AlreadyExists, Conflict):
+            except (AlreadyExistsError, ConflictError):
                 continue  # another replica wrote first: read its certificate
         message = f"the Secret {self._name} changes faster than it can be read"
-        raise ConfigurationFault(message)
+        raise ConfigurationError(message)
 
     def _create(self) -> ServingIdentity:
         issued = generate_identity(self._hosts)
@@ -197,7 +197,10 @@ class SharedSecret:
         try:
             # Keeps type and labels; the resourceVersion detects a concurrent replica.
             self._kube.update(SECRETS, {**secret, "data": self._encode(issued)["data"]})
-        except (Forbidden, Invalid):  # an older chart's RBAC rules, or an immutable Secret
+        except (
+            ForbiddenError,
+            InvalidError,
+        ):  # an older chart's RBAC rules, or an immutable Secret
             _log.warning(
                 "the Secret %s cannot be updated, and its certificate lacks %s: upgrade the chart "
                 "with the image, or delete the Secret",
@@ -232,8 +235,8 @@ class SharedSecret:
         except (TypeError, ValueError) as error:
             raise self._unusable(str(error)) from None
 
-    def _unusable(self, why: str) -> ConfigurationFault:
-        return ConfigurationFault(
+    def _unusable(self, why: str) -> ConfigurationError:
+        return ConfigurationError(
             f"the Secret {self._name} holds no certificate that can be served ({why}); delete it, "
             "and the worker makes one"
         )
@@ -304,8 +307,8 @@ class ServingCertificate:
         client_ca: the CA (PEM) for client certificates, None to request none.
 
     Raises:
-        ConfigurationFault: the source has none that could be used.
-        ApiFault: the certificate cannot be read, or its CA cannot be published.
+        ConfigurationError: the source has none that could be used.
+        KubeError: the certificate cannot be read, or its CA cannot be published.
     """
 
     def __init__(
@@ -324,7 +327,7 @@ class ServingCertificate:
         try:
             self._context = server_context(self._identity.pair, client_ca)
         except (ssl.SSLError, ValueError) as error:
-            raise ConfigurationFault(f"OpenSSL refuses {_CERTIFICATE} or {_KEY}: {error}") from None
+            raise ConfigurationError(f"OpenSSL refuses {_CERTIFICATE} or {_KEY}: {error}") from None
         trust(self._identity.ca_pem)
 
     def context(self, _server_name: str | None = None) -> ssl.SSLContext:

@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from gpustack_delivery.api_types.artifact import CREDENTIAL_EXPIRING
+from gpustack_delivery.api_types.conditions import holds
+from gpustack_delivery.api_types.resources import CLAIMS, Resource
 from gpustack_delivery.decisions.health import ClusterHealth, NodeState, is_stranded
 from gpustack_delivery.decisions.pods.restarting import Obstacle, Restarts
 from gpustack_delivery.kube.contact import CUT_OFF_SECONDS
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.vocabulary.artifact import CREDENTIAL_EXPIRING
-from gpustack_delivery.vocabulary.conditions import holds
-from gpustack_delivery.vocabulary.resources import CLAIMS, Resource
 from gpustack_delivery.worker.controllers import HubObserver
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.node_health import NodeJudge

@@ -9,8 +9,16 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
 from typing import TypeAlias
 
+from gpustack_delivery.api_types.node_store import (
+    HubAccess,
+    ca_bundle_of,
+    ca_bundle_problem,
+)
+from gpustack_delivery.api_types.resources import CONFIG_MAPS
+from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources.roles import RoleRequest
 from gpustack_delivery.decisions.node.configuration import hub_access
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.net.rate_limits import RateLimits
@@ -18,14 +26,6 @@ from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.ports import Hub, Kube
 from gpustack_delivery.sources.hub_api import named_endpoint
 from gpustack_delivery.sources.hubs import new_hub
-from gpustack_delivery.vocabulary.node_store import (
-    HubAccess,
-    ca_bundle_of,
-    ca_bundle_problem,
-)
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
-from gpustack_delivery.vocabulary.sources.roles import RoleRequest
 from gpustack_delivery.worker.token_services import TokenService, token_service
 
 OpenHub: TypeAlias = Callable[[HubKind, HubAccess, str], AbstractContextManager[Hub]]
@@ -43,7 +43,7 @@ def open_hub(
     """Open a hub client; `rate_limits` and `slow_servers` hold state that outlives one client.
 
     Raises:
-        ConfigurationFault: the access cannot be used.
+        ConfigurationError: the access cannot be used.
     """
     with closing(_http(access, ca_pem, rate_limits, slow_servers)) as http:
         yield new_hub(kind, access, http)
@@ -83,7 +83,7 @@ class Hubs:
         """Open a hub client for one query.
 
         Raises:
-            ConfigurationFault: a Setting or the CA bundle cannot be used; the message says which.
+            ConfigurationError: a Setting or the CA bundle cannot be used; the message says which.
         """
         access = hub_access(self._values(kind))
         return self._open(kind, access, self._ca_bundle(access.ca_bundle_config_map))
@@ -92,8 +92,8 @@ class Hubs:
         """Return the URL of a bucket's endpoint or of a registry.
 
         Raises:
-            ConfigurationFault: as `open`.
-            HubFault: the Settings do not list that endpoint or registry.
+            ConfigurationError: as `open`.
+            SourceError: the Settings do not list that endpoint or registry.
         """
         entries = hub_access(self._values(source.hub)).endpoint(source.hub)
         return named_endpoint(source.hub, entries, source.repository.partition("/")[0]).url
@@ -103,8 +103,8 @@ class Hubs:
         """Open a client of the token service that can fulfil a Secret's request.
 
         Raises:
-            ConfigurationFault: as `open`.
-            HubFault: the Settings lack its endpoint or token service, or its role is invalid.
+            ConfigurationError: as `open`.
+            SourceError: the Settings lack its endpoint or token service, or its role is invalid.
         """
         access = hub_access(self._values(request.hub))
         named = named_endpoint(request.hub, access.endpoint(request.hub), request.endpoint)
@@ -117,5 +117,5 @@ class Hubs:
         config_map = get_or_none(self._kube, CONFIG_MAPS, name, self._namespace)
         problem = ca_bundle_problem(name, config_map)
         if problem:
-            raise ConfigurationFault(problem)
+            raise ConfigurationError(problem)
         return ca_bundle_of(config_map or {})

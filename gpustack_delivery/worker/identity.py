@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from gpustack_delivery.errors import ConfigurationFault, Forbidden, NotFound
+from gpustack_delivery.api_types.resources import SELF_SUBJECT_REVIEWS, TOKEN_REVIEWS
+from gpustack_delivery.errors import ConfigurationError, ForbiddenError, NotFoundError
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.resources import SELF_SUBJECT_REVIEWS, TOKEN_REVIEWS
 
 
 def discover_username(kube: Kube, own_token: Callable[[], Token | None]) -> str:
@@ -26,18 +26,18 @@ def discover_username(kube: Kube, own_token: Callable[[], Token | None]) -> str:
         own_token: reads the bearer token the worker authenticates with; None without one.
 
     Raises:
-        ConfigurationFault: neither review returns a username.
-        Unreachable: the API server does not respond.
+        ConfigurationError: neither review returns a username.
+        UnreachableError: the API server does not respond.
     """
     try:
         review: Mapping[str, Any] = kube.create(
             SELF_SUBJECT_REVIEWS, _review(SELF_SUBJECT_REVIEWS.kind)
         )
-    except (NotFound, Forbidden):
+    except (NotFoundError, ForbiddenError):
         review = _review_token(kube, own_token())
     username = _username(review.get("status"))
     if not username:
-        raise ConfigurationFault(
+        raise ConfigurationError(
             "the API server does not say who this worker is: it serves no SelfSubjectReview and "
             "accepts no review of the worker's own token; run it with a service account token, on "
             "Kubernetes 1.28 or later or with the right to create tokenreviews"
@@ -49,7 +49,7 @@ def own_uid(kube: Kube) -> str:
     """Return the UID of the worker's account, which tenants cannot read; "" if it is unknown."""
     try:
         review = kube.create(SELF_SUBJECT_REVIEWS, _review(SELF_SUBJECT_REVIEWS.kind))
-    except (NotFound, Forbidden):
+    except (NotFoundError, ForbiddenError):
         return ""
     return str(review["status"]["userInfo"].get("uid", ""))
 
@@ -60,7 +60,7 @@ def _review_token(kube: Kube, token: Token | None) -> Mapping[str, Any]:
     body = _review(TOKEN_REVIEWS.kind) | {"spec": {"token": token.reveal()}}
     try:
         return kube.create(TOKEN_REVIEWS, body)
-    except (NotFound, Forbidden):
+    except (NotFoundError, ForbiddenError):
         return {}
 
 

@@ -11,15 +11,15 @@ import re
 from collections.abc import Container, Iterator, Mapping
 from typing import Any, Final
 
+from gpustack_delivery.api_types.no_proxy import EVERY_HOST, read_hosts
+from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPod
+from gpustack_delivery.api_types.resources import CSI_DRIVERS, DRIVER_NAME, MODEL_STORES, PODS
+from gpustack_delivery.api_types.stores import ModelStore
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.no_proxy import EVERY_HOST, read_hosts
-from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginPod
-from gpustack_delivery.vocabulary.resources import CSI_DRIVERS, DRIVER_NAME, MODEL_STORES, PODS
-from gpustack_delivery.vocabulary.stores import ModelStore
 
 _PROXY_VARIABLES: Final = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy")
 _PLAIN_URL: Final = re.compile(r"\bhttp://", re.IGNORECASE)
@@ -38,7 +38,7 @@ def idle_settings(
     found = dict(_of_the_proxy(values))
     try:
         found.update(_of_the_nodes(kube, namespace, values, stored))
-    except ApiFault as fault:
+    except KubeError as fault:
         _log.warning("the Settings' effects are not checked: %s %s", fault, fault.detail)
     return {setting.name: f"{setting.name} {why}" for setting, why in found.items()}
 

@@ -14,22 +14,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypedDict
 
-from gpustack_delivery.decisions.pods.client_home import AT_HOME_LABEL, SuspectPod
-from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
-from gpustack_delivery.decisions.pods.pulling import (
-    PULL_EARLY_LABEL,
-    PULL_POD_LABEL,
-    PullPod,
-    StartingPod,
-)
-from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod
-from gpustack_delivery.decisions.pods.restarting import PodNeeds
-from gpustack_delivery.kube.informer import Informer, ListWatcher, Record
-from gpustack_delivery.kube.optional import OptionalKinds
-from gpustack_delivery.ports import Clock, Kube, ListSelection
-from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.consumers import (
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.consumers import (
     INSTANCE_TYPES,
     INSTANCES,
     MODEL_DEPLOYMENTS,
@@ -37,11 +23,11 @@ from gpustack_delivery.vocabulary.consumers import (
     InstanceType,
     ModelDeployment,
 )
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
-from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginPod
-from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH, ModelPrefetch
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.node_store import NodeModelStore
+from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPod
+from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH, ModelPrefetch
+from gpustack_delivery.api_types.resources import (
     CLAIMS,
     CSI_DRIVERS,
     CSI_NODES,
@@ -57,11 +43,25 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
     Resource,
 )
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.sources.credentials import secret_data
-from gpustack_delivery.vocabulary.sources.roles import RoleSecret
-from gpustack_delivery.vocabulary.stores import ModelStore, ModelStoreBinding
-from gpustack_delivery.vocabulary.wire import optional_time
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources.credentials import secret_data
+from gpustack_delivery.api_types.sources.roles import RoleSecret
+from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
+from gpustack_delivery.api_types.wire import optional_time
+from gpustack_delivery.decisions.pods.client_home import AT_HOME_LABEL, SuspectPod
+from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
+from gpustack_delivery.decisions.pods.pulling import (
+    PULL_EARLY_LABEL,
+    PULL_POD_LABEL,
+    PullPod,
+    StartingPod,
+)
+from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod
+from gpustack_delivery.decisions.pods.restarting import PodNeeds
+from gpustack_delivery.kube.informer import Informer, ListWatcher, Record
+from gpustack_delivery.kube.optional import OptionalKinds
+from gpustack_delivery.ports import Clock, Kube, ListSelection
+from gpustack_delivery.redaction import Token
 
 # These types never hold a hub token, and Helm's Secrets are large.
 _CREDENTIAL_TYPES: Final = "type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token"

@@ -13,6 +13,9 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
+from gpustack_delivery.api_types.node_store import NodeModelStore, OutageRecord
+from gpustack_delivery.api_types.plugin_pods import PluginPod
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
 from gpustack_delivery.decisions.health import (
     RESTART_SECONDS,
     NodeEvidence,
@@ -21,9 +24,6 @@ from gpustack_delivery.decisions.health import (
 )
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.key_index import KeyIndex
-from gpustack_delivery.vocabulary.node_store import NodeModelStore, OutageRecord
-from gpustack_delivery.vocabulary.plugin_pods import PluginPod
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 _THREADS: Final = 2

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from gpustack_delivery.decisions.settings import unknown_seeds
-from gpustack_delivery.errors import ConfigurationFault, Conflict, Unreachable
+from gpustack_delivery.errors import ConfigurationError, ConflictError, UnreachableError
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.kube.fence import FencedKube
 from gpustack_delivery.kube.leader import Elector
@@ -100,8 +100,8 @@ class Worker:
         """Find our username, serve the webhooks and join the leader election.
 
         Raises:
-            ConfigurationFault: the identity, the certificate or the address is unavailable.
-            ApiFault: the API server is unreachable, or the worker lacks a permission.
+            ConfigurationError: the identity, the certificate or the address is unavailable.
+            KubeError: the API server is unreachable, or the worker lacks a permission.
         """
         options = self._options
         for unknown in unknown_seeds(options.environment):
@@ -169,14 +169,14 @@ class Worker:
     def url(self) -> str:
         """The webhooks' address, without a final slash."""
         if self._server is None:
-            raise ConfigurationFault("the worker is not started")
+            raise ConfigurationError("the worker is not started")
         return self._server.url
 
     @property
     def ca_pem(self) -> str:
         """The CA certificates that the webhooks' callers verify it by."""
         if self._certificate is None:
-            raise ConfigurationFault("the worker is not started")
+            raise ConfigurationError("the worker is not started")
         return self._certificate.ca_pem
 
     @property
@@ -269,11 +269,11 @@ class Worker:
             inject_ca_into_webhooks(self._kube, name, ca_pem, of_pods)
 
     def _with_retries(self, attempt: Callable[[], T]) -> T:
-        """Call a function, with a bounded number of retries on Unreachable and Conflict."""
+        """Call a function, with bounded retries on UnreachableError and ConflictError."""
         for _ in range(_START_ATTEMPTS):
             try:
                 return attempt()
-            except (Unreachable, Conflict) as fault:
+            except (UnreachableError, ConflictError) as fault:
                 _log.warning("waiting for the Kubernetes API: %s %s", fault, fault.detail)
             if self._stopping.wait(_START_PAUSE_SECONDS):
                 break
@@ -292,7 +292,7 @@ class Worker:
             return server.start()
         except OSError as error:
             message = f"cannot listen on {options.host} port {options.webhook_port}"
-            raise ConfigurationFault(f"{message}: {error.strerror}") from None
+            raise ConfigurationError(f"{message}: {error.strerror}") from None
 
     def _tls(self, certificate: ServingCertificate, server_name: str | None) -> ssl.SSLContext:
         """Choose the TLS context, and request a client certificate only from the front proxy.

@@ -10,15 +10,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.resources import DRIVER_NAME
 from gpustack_delivery.decisions.addresses import listening_problem, object_name_problem
 from gpustack_delivery.decisions.pods.rendering import NO_ADDITIONS, PodAdditions
 from gpustack_delivery.decisions.settings import check_seeds
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.kube.client import SERVICE_ACCOUNT
 from gpustack_delivery.kube.leader import LEASE_SECONDS, MAX_LEASE_SECONDS
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from gpustack_delivery.worker.pod_flags import KEY
 
 MIN_LEASE_SECONDS: Final = 5
@@ -28,7 +28,7 @@ TOKEN_FILE: Final = SERVICE_ACCOUNT / "token"
 
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
-    """A worker's options; an invalid value raises ConfigurationFault.
+    """A worker's options; an invalid value raises ConfigurationError.
 
     Attributes:
         namespace: the operator namespace: Settings, CA bundle, Lease, certificate, the plugin's
@@ -88,21 +88,21 @@ class WorkerOptions:
         ):
             problem = object_name_problem(value)
             if problem:
-                raise ConfigurationFault(f"{flag} {problem}: {value!r}")
+                raise ConfigurationError(f"{flag} {problem}: {value!r}")
         if self.startup_taint and not KEY.fullmatch(self.startup_taint):
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"--startup-taint must be a taint's key, such as {DRIVER_NAME}/agent-not-ready: "
                 f"{self.startup_taint!r}"
             )
         problem = listening_problem(self.host)
         if problem:
-            raise ConfigurationFault(f"--host {problem}: {self.host!r}")
+            raise ConfigurationError(f"--host {problem}: {self.host!r}")
         if not 0 <= self.webhook_port <= 65535:
-            raise ConfigurationFault("--webhook-port must be a whole number from 0 to 65535")
+            raise ConfigurationError("--webhook-port must be a whole number from 0 to 65535")
         if not 0 <= (self.public_api_port or 0) <= 65535:
-            raise ConfigurationFault("--public-api-port must be a whole number from 0 to 65535")
+            raise ConfigurationError("--public-api-port must be a whole number from 0 to 65535")
         if not MIN_LEASE_SECONDS <= self.lease_seconds <= MAX_LEASE_SECONDS:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"--lease-seconds must be from {MIN_LEASE_SECONDS} to {MAX_LEASE_SECONDS}"
             )
         check_seeds(self.environment)

@@ -11,9 +11,9 @@ import ssl
 from contextlib import closing
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.api_types.plugin_pods import DOWNLOADS_PATH
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.net.deadlines import DeadlineResponse, deadline_in
-from gpustack_delivery.vocabulary.plugin_pods import DOWNLOADS_PATH
 
 MAX_BYTES: Final = 1 << 20
 _PIECE_BYTES: Final = 1 << 16
@@ -31,7 +31,7 @@ class PluginPort:
         """GET a plugin's list of running downloads, and return the undecoded JSON.
 
         Raises:
-            HostFault: the request failed or timed out, or the response is too large.
+            HostError: the request failed or timed out, or the response is too large.
         """
         connection = http.client.HTTPSConnection(
             address, port, timeout=timeout_seconds, context=self._tls
@@ -42,10 +42,10 @@ class PluginPort:
                 connection.request("GET", DOWNLOADS_PATH, headers={"Accept": "application/json"})
                 response = connection.getresponse()
                 if response.status != 200:
-                    raise HostFault(f"the plugin answered {response.status}")
+                    raise HostError(f"the plugin answered {response.status}")
                 return _body(response)
         except (OSError, http.client.HTTPException) as error:
-            raise HostFault("the plugin does not answer", detail=type(error).__name__) from None
+            raise HostError("the plugin does not answer", detail=type(error).__name__) from None
 
 
 def _body(response: http.client.HTTPResponse) -> bytes:
@@ -53,5 +53,5 @@ def _body(response: http.client.HTTPResponse) -> bytes:
     while piece := response.read1(_PIECE_BYTES):
         body += piece
         if len(body) > MAX_BYTES:
-            raise HostFault("the plugin's answer is too large")
+            raise HostError("the plugin's answer is too large")
     return body

@@ -12,6 +12,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.node_store import NodeStoreSpec
+from gpustack_delivery.api_types.resources import (
+    NAMESPACES,
+    NODE_MODEL_STORES,
+    SECRETS,
+    VALIDATING_WEBHOOKS,
+    Json,
+)
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions.kept_settings import (
     LOSS_REMEDY,
     PROTECTIONS,
@@ -24,22 +34,12 @@ from gpustack_delivery.decisions.kept_settings import (
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.node.configuration import settings_of
 from gpustack_delivery.decisions.settings import SECRET_NAME, SIGNATURE_POLICY, read_misspelled
-from gpustack_delivery.errors import ApiFault, ConfigurationFault, Invalid
+from gpustack_delivery.errors import ConfigurationError, InvalidError, KubeError
 from gpustack_delivery.kube.events import NORMAL, WARNING, EventRecorder
 from gpustack_delivery.kube.informer import Informer, Key
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Clock, Kube, ListSelection
 from gpustack_delivery.signatures.policy import parse_policy
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.node_store import NodeStoreSpec
-from gpustack_delivery.vocabulary.resources import (
-    NAMESPACES,
-    NODE_MODEL_STORES,
-    SECRETS,
-    VALIDATING_WEBHOOKS,
-    Json,
-)
-from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 from gpustack_delivery.worker.idle_settings import idle_settings
 
@@ -82,7 +82,7 @@ def missing_namespaces(kube: Kube, policy: str) -> str | None:
         existing = {one["metadata"]["name"] for one in list_all(kube, NAMESPACES)}
     except ValueError:
         return None
-    except ApiFault as fault:
+    except KubeError as fault:
         _log.warning("the policy's namespaces are not checked: %s %s", fault, fault.detail)
         return None
     missing = sorted(named.difference(existing))
@@ -170,11 +170,11 @@ class Settings(BackgroundThread):
         """Return all Settings' values, unless an invalid one forbids using this kind of source.
 
         Raises:
-            ConfigurationFault: an invalid Setting blocks this kind of source.
+            ConfigurationError: an invalid Setting blocks this kind of source.
         """
         now = self._in_force
         if kind in now.blocked:
-            raise ConfigurationFault(f"the Setting {now.blocked[kind]}")
+            raise ConfigurationError(f"the Setting {now.blocked[kind]}")
         return dict(now.values)
 
     @property
@@ -194,7 +194,7 @@ class Settings(BackgroundThread):
                 step()
                 step = self._save
                 pause = _RESYNC_SECONDS
-            except ApiFault as fault:
+            except KubeError as fault:
                 self._not_kept(f"the copy of the Settings is not read or saved: {_why(fault)}")
                 pause = _RETRY_SECONDS
             until = self._clock.monotonic() + pause
@@ -259,7 +259,7 @@ class Settings(BackgroundThread):
 
         try:
             write(kept.to_wire())
-        except Invalid as fault:
+        except InvalidError as fault:
             if not kept.values:
                 raise
             largest = max(kept.values, key=lambda name: len(kept.values[name]))
@@ -334,5 +334,5 @@ class Settings(BackgroundThread):
         self._events.record(SECRETS, secret, kind, reason, message)
 
 
-def _why(fault: ApiFault) -> str:
+def _why(fault: KubeError) -> str:
     return ": ".join(filter(None, (str(fault), fault.detail)))

@@ -12,7 +12,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
@@ -20,8 +22,6 @@ from gpustack_delivery.signatures.bundles import SIGN_AGAIN, not_signed, verify_
 from gpustack_delivery.signatures.policy import TrustedSigner
 from gpustack_delivery.sources.checksums import SIGNATURE, is_wanted, needs_checksum, stored_path
 from gpustack_delivery.sources.hub_api import for_each, unavailable
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
 
 # The files that need no signature, each with the size up to which it is exempt. A hub writes
 # .gitattributes after the publisher has signed the folder.
@@ -71,7 +71,7 @@ class SignatureCheck:
         """Return the identifiers of the trusted signers who have signed every selected file.
 
         Raises:
-            HubFault: only if a signature is required and none was verified. The reason is
+            SourceError: only if a signature is required and none was verified. The reason is
                 `NotSigned`, or that of the hub's own failure.
         """
         signed = _to_be_signed(revision.patterns.filter(revision.files))
@@ -87,13 +87,13 @@ class SignatureCheck:
             for bundle in _bundles(revision):
                 try:
                     found[self._signer(revision, bundle)] = None
-                except HubFault as fault:
+                except SourceError as fault:
                     if fault.reason is not ResolutionReason.NOT_SIGNED:
                         raise
                     refusal = refusal or fault
                 if found and len(found) == len(self.signers):
                     break
-        except HubFault as fault:
+        except SourceError as fault:
             if refusal is None or fault.reason is not refusal.reason:
                 refusal = fault
         if self.required and not found:
@@ -132,7 +132,7 @@ def _later_bundles(revision: ListedRevision) -> Iterator[bytes]:
             later = replace(revision, commit=commit)
             listed = hub.list_tree(repository, commit, token, FileSelection(Patterns((SIGNATURE,))))
             yield from (_read(later, entry) for entry in listed)
-    except HubFault as fault:
+    except SourceError as fault:
         if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:
             raise
 
@@ -159,7 +159,7 @@ def _verify_files(revision: ListedRevision, signed: Mapping[str, str]) -> None:
     """Check that the selected files are the signed ones, given as their SHA-256 by path.
 
     Raises:
-        HubFault: `NotSigned` if they differ, or the hub's own failure.
+        SourceError: `NotSigned` if they differ, or the hub's own failure.
     """
     listed = {entry.path: entry for entry in revision.files}
     keeps = revision.patterns.keeps
@@ -199,7 +199,7 @@ def _read(revision: ListedRevision, entry: ManifestEntry) -> bytes:
             f"{entry.path!a:.200} must be read to check the signature, but is over "
             f"{BODY_LIMIT_BYTES >> 20} MiB; a file in Git LFS is not read"
         )
-        raise HubFault(ResolutionReason.NOT_SIGNED, message)
+        raise SourceError(ResolutionReason.NOT_SIGNED, message)
     content = revision.hub.read_file(revision.repository, revision.commit, entry, revision.token)
     if entry.algorithm == "sha256":
         digest = hashlib.sha256(content)

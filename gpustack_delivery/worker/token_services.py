@@ -12,6 +12,9 @@ from abc import ABC, abstractmethod
 from typing import ClassVar, Final
 from urllib.parse import urlencode, urlsplit
 
+from gpustack_delivery.api_types.sources import HubKind, roles
+from gpustack_delivery.api_types.sources.roles import RoleRequest
+from gpustack_delivery.api_types.wire import parse_time
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
 from gpustack_delivery.decisions.refusals import (
     ServerKind,
@@ -22,13 +25,10 @@ from gpustack_delivery.decisions.refusals import (
     s3_error_code,
 )
 from gpustack_delivery.decisions.settings import ENDPOINTS
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.redaction import Token, quote_server
 from gpustack_delivery.sources.hub_api import post_form, unavailable
-from gpustack_delivery.vocabulary.sources import HubKind, roles
-from gpustack_delivery.vocabulary.sources.roles import RoleRequest
-from gpustack_delivery.vocabulary.wire import parse_time
 
 LIFETIME_SECONDS: Final = 3600
 """The lifetime that is requested for keys: the longest that every AWS role allows."""
@@ -81,7 +81,8 @@ class TokenService(ABC):
         `session` names the caller in AWS's audit logs.
 
         Raises:
-            HubFault: the service refuses or fails. `answered` is True if it evaluated the request.
+            SourceError: the service refuses or fails. `answered` is True if it evaluated the
+                request.
         """
         form = urlencode(self._form(token, session))
         response = post_form(self._http, self._url, form.encode())
@@ -96,7 +97,7 @@ class TokenService(ABC):
 
     @abstractmethod
     def _prepare(self) -> None:
-        """Complete the URL and the audience; raise a HubFault if they or the role are unusable."""
+        """Complete the URL and the audience; raise SourceError if they or the role are invalid."""
 
     @abstractmethod
     def _form(self, token: Token, session: str) -> dict[str, str]:
@@ -114,14 +115,14 @@ class TokenService(ABC):
     def _advice(self, said: str, *, denied: bool) -> tuple[str, str]:
         """Return what an error that the service has explained means, and what to do about it."""
 
-    def _fault(self, response: HttpResponse) -> HubFault:
+    def _fault(self, response: HttpResponse) -> SourceError:
         code, said = self._error(response)
         why = f"HTTP {response.status} {code or ''}".rstrip() + quote_server(said)
         if not code or response.status >= 500:
             return unavailable(f"the token service fails, {why}", answered=False)
         reason = judge(self._server, response)
         meaning, remedy = self._advice(said, denied=reason is ResolutionReason.ACCESS_DENIED)
-        return HubFault(reason, f"the token service {meaning}, {why}; {remedy}")
+        return SourceError(reason, f"the token service {meaning}, {why}; {remedy}")
 
 
 class AwsSts(TokenService):
@@ -289,8 +290,8 @@ def token_service(http: Http, endpoint: NamedEndpoint, request: RoleRequest) -> 
     """Return a client of the token service that an entry of a Setting names; no request is made.
 
     Raises:
-        HubFault: `SourceUnavailable` if the entry names none or is incomplete, and `AccessDenied`
-            if the request's role does not suit that service.
+        SourceError: `SourceUnavailable` if the entry names none or is incomplete, and
+            `AccessDenied` if the request's role does not suit that service.
     """
     urls = endpoint.values("sts")
     if not urls:
@@ -309,5 +310,5 @@ def token_service(http: Http, endpoint: NamedEndpoint, request: RoleRequest) -> 
     return AwsSts(http, url, audience, request)
 
 
-def _denied(message: str) -> HubFault:
-    return HubFault(ResolutionReason.ACCESS_DENIED, message)
+def _denied(message: str) -> SourceError:
+    return SourceError(ResolutionReason.ACCESS_DENIED, message)

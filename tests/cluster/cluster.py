@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from conformance.demo.weights import generate_model
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
 from tests.cluster import control_plane, nodes
 from tests.cluster.config import CONTROL_PLANE, Config, ProgramFailed
 from tests.cluster.images import Image

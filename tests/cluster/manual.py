@@ -6,7 +6,7 @@ import hashlib
 import re
 from collections.abc import Mapping
 
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json
 from tests.cluster.cluster import Cluster
 from tests.cluster.pods import hashes, named_pod
 from tests.repository.tree import ROOT

@@ -6,8 +6,8 @@ import re
 from contextlib import suppress
 from typing import Any
 
+from gpustack_delivery.api_types.resources import DRIVER_NAME
 from gpustack_delivery.decisions.settings import WARMUP_IMAGE
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from tests.cluster.cluster import Cluster
 from tests.cluster.config import ProgramFailed
 from tests.cluster.waiting import eventually

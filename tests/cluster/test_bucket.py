@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json
 from tests import servers
 from tests.cluster.cluster import Cluster
 from tests.cluster.pods import hashes, named_pod, pod

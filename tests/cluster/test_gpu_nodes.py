@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
 from tests.cluster import nodes
 from tests.cluster.cluster import Cluster, resolved
 from tests.cluster.gpu_nodes import label_gpu_nodes

@@ -18,7 +18,7 @@ from conformance.demo import DEFAULT_ALLOW, DEFAULT_REPOSITORY
 from conformance.demo.cluster import DemoCluster, new_object
 from conformance.demo.model import RemoteHub, Selection, open_repository
 from emulator.contracts import Json
-from gpustack_delivery.vocabulary.patterns import Patterns
+from gpustack_delivery.api_types.patterns import Patterns
 from tests.unit.installed.installation import API
 
 pytestmark = [

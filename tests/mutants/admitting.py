@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from gpustack_delivery.api_types.resources import SECRETS
 from gpustack_delivery.decisions import admission
 from gpustack_delivery.decisions.addresses import is_repository
 from gpustack_delivery.decisions.admission import Denial, validate_artifact
-from gpustack_delivery.errors import NotFound
-from gpustack_delivery.vocabulary.resources import SECRETS
+from gpustack_delivery.errors import NotFoundError
 from gpustack_delivery.worker.admission import webhooks
 from gpustack_delivery.worker.admission.webhooks import Webhooks
 from tests.mutants.seams import Patch, breaks, replacing, wrapping
@@ -50,7 +50,7 @@ def requires_the_secret_at_admission(patch: Patch) -> None:
             named = source.get("secretRef", {}).get("name")
             if named:
                 lookups.submit(lambda kube: kube.get(SECRETS, named, review.namespace))()
-        except NotFound:
+        except NotFoundError:
             return (Denial("spec.source.huggingFace.secretRef.name", "there is no such Secret"),)
         return original(self, review, lookups)
 

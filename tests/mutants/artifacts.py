@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from gpustack_delivery.api_types.artifact import DEGRADED, RESOLVED, ArtifactStatus
+from gpustack_delivery.api_types.conditions import find
 from gpustack_delivery.decisions.artifacts import artifact_conditions, node_counts, resolution
 from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepSuccess
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ArtifactStatus
-from gpustack_delivery.vocabulary.conditions import find
 from gpustack_delivery.worker import hub_queries
 from gpustack_delivery.worker.controllers import artifact_sources, artifacts
 from gpustack_delivery.worker.hub_queries import HubQuery

@@ -8,13 +8,13 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from conformance import embedded
+from gpustack_delivery.api_types.artifact import ArtifactStatus
 from gpustack_delivery.decisions import authorization
 from gpustack_delivery.decisions.authorization import AccessType
-from gpustack_delivery.errors import Refused
+from gpustack_delivery.errors import RefusedError
 from gpustack_delivery.node.csi import mounting
 from gpustack_delivery.node.csi import service as csi
 from gpustack_delivery.node.csi.mounting import Mounter
-from gpustack_delivery.vocabulary.artifact import ArtifactStatus
 from tests.mutants.seams import Overridden, Patch, breaks, never, wrapping
 
 
@@ -178,8 +178,8 @@ def refuses_without_a_reason(patch: Patch) -> None:
     def patched(*given: Any) -> Any:
         try:
             return original(*given)
-        except Refused:
-            raise Refused("the mount is not authorized") from None
+        except RefusedError:
+            raise RefusedError("the mount is not authorized") from None
 
     patch.setattr(mounting, "authorize", patched)
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from gpustack_delivery.api_types.node_store import KubeletThresholds
 from gpustack_delivery.decisions import kept_settings
 from gpustack_delivery.decisions.node import configuration
 from gpustack_delivery.decisions.node.configuration import read_thresholds
 from gpustack_delivery.decisions.settings import check_seeds
-from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.vocabulary.node_store import KubeletThresholds
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.worker import options
 from gpustack_delivery.worker.controllers import kubelets
 from gpustack_delivery.worker.controllers.kubelets import Kubelets, ThresholdReading
@@ -106,8 +106,8 @@ def starts_on_a_bad_seed(patch: Patch) -> None:
 def omits_the_variable_from_seed_errors(environment: Any) -> None:
     try:
         check_seeds(environment)
-    except ConfigurationFault:
-        raise ConfigurationFault("the worker's environment holds a bad seed") from None
+    except ConfigurationError:
+        raise ConfigurationError("the worker's environment holds a bad seed") from None
 
 
 def _limit(patch: Patch, change: Any) -> None:

@@ -6,13 +6,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.download.limits import Bandwidth
 from gpustack_delivery.download.plan import FilePlan
 from gpustack_delivery.download.reading import Reading
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.transfer import Transfer
-from gpustack_delivery.errors import AttemptFault, FailureReason, NotReady
+from gpustack_delivery.errors import AttemptError, FailureReason, NotReadyError
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.net import redirects
 from gpustack_delivery.net.proxies import ProxyRule
@@ -25,8 +27,6 @@ from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.store import markers, trees
 from gpustack_delivery.store.checks import judging, tree_check
 from gpustack_delivery.store.ingest import Ingest
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.node_store import ByteSource
 from tests.mutants.seams import (
     Overridden,
     Patch,
@@ -103,8 +103,8 @@ def needs_one_call_more(patch: Patch) -> None:
         digest = request.manifest_digest
         if self.cache.trees.has(digest) and digest not in seen:
             seen.add(digest)
-            # A `Pending` would be asked again within the call, while the attempt is ending.
-            raise NotReady(reporting.progress_message(digest, 1, 1))
+            # A `PendingError` would be asked again within the call, while the attempt is ending.
+            raise NotReadyError(reporting.progress_message(digest, 1, 1))
         authorize_and_mount(self, request, *rest)
 
     patch.setattr(Mounter, "_authorize_and_mount", mounted)
@@ -124,7 +124,7 @@ def checks_the_listing_after_the_download(patch: Patch) -> None:
     def filled(self: Any, ingest: Any, *rest: Any) -> None:
         fill(self, ingest, *rest)
         if ingest.manifest.digest != self.attempt.digest:
-            raise AttemptFault(FailureReason.INTEGRITY_MISMATCH, "the listing makes another digest")
+            raise AttemptError(FailureReason.INTEGRITY_MISMATCH, "the listing makes another digest")
 
     patch.setattr(delivery.Delivery, "_list", listed)
     patch.setattr(delivery.Delivery, "_fill", filled)

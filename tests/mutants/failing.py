@@ -8,7 +8,7 @@ from typing import Any
 from gpustack_delivery.decisions.node import backoff, reporting
 from gpustack_delivery.download import responses
 from gpustack_delivery.download.origin import Origin
-from gpustack_delivery.errors import FailureReason, HubFault, NotReady, ResolutionReason
+from gpustack_delivery.errors import FailureReason, NotReadyError, ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.node import attempts, collector
 from gpustack_delivery.node.attempt_state import Attempt
@@ -92,7 +92,7 @@ def discards_cancelled_partials(original: Any, self: Any, attempt: Any, fault: A
 @replacing(Attempts, "_refuse_invalid")
 def reports_a_bad_configuration_as_an_outage(self: Any, digest: str, fault: str) -> None:
     self._record(digest, FailureReason.SOURCE_UNAVAILABLE, fault)
-    raise NotReady(fault)
+    raise NotReadyError(fault)
 
 
 @breaks("NS-FR-02")
@@ -104,10 +104,10 @@ def downloads_from_a_masked_listing(patch: Patch) -> None:
 def treats_429_as_access_denied(patch: Patch) -> None:
     refusal = huggingface.refusal_of
 
-    def refused(answer: Any) -> HubFault:
+    def refused(answer: Any) -> SourceError:
         found = refusal(answer)
         if answer.status == 429:
-            return HubFault(ResolutionReason.ACCESS_DENIED, str(found))
+            return SourceError(ResolutionReason.ACCESS_DENIED, str(found))
         return found
 
     patch.setattr(huggingface, "refusal_of", refused)

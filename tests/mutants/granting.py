@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, MODEL_STORE_BINDINGS, Resource
+from gpustack_delivery.api_types.stores import ModelStoreBinding
 from gpustack_delivery.decisions.prefetches import admission as verdicts
 from gpustack_delivery.decisions.prefetches import budget
 from gpustack_delivery.decisions.prefetches.admission import (
@@ -12,8 +14,6 @@ from gpustack_delivery.decisions.prefetches.admission import (
 )
 from gpustack_delivery.decisions.prefetches.budget import Footprint, measure
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, MODEL_STORE_BINDINGS, Resource
-from gpustack_delivery.vocabulary.stores import ModelStoreBinding
 from gpustack_delivery.worker.admission import prefetches as prefetch_admission
 from gpustack_delivery.worker.admission.prefetches import PrefetchAdmission
 from gpustack_delivery.worker.admission.reviews import Review

@@ -7,15 +7,15 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Any
 
+from gpustack_delivery.api_types import manifest, patterns
+from gpustack_delivery.api_types.artifact import ArtifactStatus
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions import refusals
 from gpustack_delivery.decisions.artifacts.outcomes import ResolvedRevision
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.sources import huggingface, huggingface_entries, modelscope, next_page
-from gpustack_delivery.vocabulary import manifest, patterns
-from gpustack_delivery.vocabulary.artifact import ArtifactStatus
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.worker.hub_queries import HubQuery
 from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
@@ -64,8 +64,8 @@ def follows_the_branch(original: Any, query: Any, hub: Any, _action: Any) -> Any
 
 @breaks("AR-HF-02")
 @wrapping(huggingface, "refusal_of")
-def treats_every_404_as_a_missing_revision(original: Any, answer: Any, *more: Any) -> HubFault:
-    missing = HubFault(ResolutionReason.REVISION_NOT_FOUND, "there is no such revision")
+def treats_every_404_as_a_missing_revision(original: Any, answer: Any, *more: Any) -> SourceError:
+    missing = SourceError(ResolutionReason.REVISION_NOT_FOUND, "there is no such revision")
     if answer.status == 404:
         return missing
     return original(answer, *more)
@@ -105,7 +105,7 @@ def skips_bad_entries(patch: Patch) -> None:
     def good(entry: Any) -> bool:
         try:
             manifest._check(entry)
-        except HubFault:
+        except SourceError:
             return False
         return True
 

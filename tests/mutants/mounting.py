@@ -10,7 +10,7 @@ from typing import Any
 from conformance import embedded
 from emulator.chart import render
 from gpustack_delivery.decisions import authorization
-from gpustack_delivery.errors import HostFault, Refused
+from gpustack_delivery.errors import HostError, RefusedError
 from gpustack_delivery.node.csi import mounting
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.store import trees
@@ -62,7 +62,7 @@ def serves_its_own_pods_alone(patch: Patch) -> None:
 
     def patched(request: Any, *rest: Any) -> Any:
         if not request.pod_name.startswith("gpustack-"):
-            raise Refused("the Pod must be one of the operator's")
+            raise RefusedError("the Pod must be one of the operator's")
         return original(request, *rest)
 
     patch.setattr(mounting, "authorize", patched)
@@ -121,7 +121,7 @@ def records_the_reference_after_the_bind(patch: Patch) -> None:
 @wrapping(References, "record")
 def mounts_without_a_record(original: Any, self: Any, reference: Any) -> None:
     """Deliberate bug: mount a volume although the mount could not be recorded on disk."""
-    with suppress(HostFault):
+    with suppress(HostError):
         original(self, reference)
 
 
@@ -132,7 +132,7 @@ def unmounts_only_what_it_mounted(
 ) -> None:
     """Deliberate bug: fail an unmount call for a path at which no mount is recorded."""
     if target not in self.cache.references._by_target:
-        raise HostFault("the volume is not mounted")
+        raise HostError("the volume is not mounted")
     original(self, volume_id, target, *rest)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from gpustack_delivery.api_types.node_store import ModelState
 from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.attempt_state import Attempt
@@ -12,7 +13,6 @@ from gpustack_delivery.node.collector import Collector, FixedNeed
 from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.store.ledger.references import References
-from gpustack_delivery.vocabulary.node_store import ModelState
 from tests.mutants.seams import Patch, breaks, do_nothing, replacing, wrapping
 
 

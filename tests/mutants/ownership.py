@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from gpustack_delivery.api_types.metadata import OwnerReference
+from gpustack_delivery.api_types.resources import CSI_DRIVERS, CSI_NODES, DRIVER_NAME
 from gpustack_delivery.decisions import admission
 from gpustack_delivery.decisions.admission import bound_pod_denials, store_status_denials
-from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.vocabulary.metadata import OwnerReference
-from gpustack_delivery.vocabulary.resources import CSI_DRIVERS, CSI_NODES, DRIVER_NAME
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.worker import informers, operator
 from gpustack_delivery.worker.admission import webhooks
 from gpustack_delivery.worker.controllers import node_stores
@@ -124,7 +124,7 @@ def starts_without_a_name(*given: Any) -> str:
     """Deliberate bug: start the worker although it cannot discover its own username."""
     try:
         return discover_username(*given)
-    except ConfigurationFault:
+    except ConfigurationError:
         return "system:anonymous"
 
 

@@ -9,9 +9,13 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
+from gpustack_delivery.api_types.audience import UNRECORDED, Audience
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.api_types.node_store import ByteSource
+from gpustack_delivery.api_types.resources import TOKEN_REVIEWS
 from gpustack_delivery.decisions import admission
 from gpustack_delivery.download.transfer import Transfer
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.node import delivery
 from gpustack_delivery.node.attempt_state import Attempt
@@ -20,10 +24,6 @@ from gpustack_delivery.peers.neighbours import Neighbours
 from gpustack_delivery.peers.server import ServingSlots
 from gpustack_delivery.peers.steering import Steering
 from gpustack_delivery.peers.tokens import TokenAuthenticator
-from gpustack_delivery.vocabulary.audience import UNRECORDED, Audience
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.node_store import ByteSource
-from gpustack_delivery.vocabulary.resources import TOKEN_REVIEWS
 from gpustack_delivery.worker.admission import webhooks
 from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
@@ -85,7 +85,7 @@ def accepts_a_peer_listing_of_another_digest(
     body = self._get(client.route(url, "trees", digest), self.progress_seconds)
     entries = json.loads(body).get("entries")
     if entries is None:
-        raise AttemptFault(FailureReason.INTEGRITY_MISMATCH)
+        raise AttemptError(FailureReason.INTEGRITY_MISMATCH)
     listed = (ManifestEntry(e["path"], e["size"], e["digest"]) for e in entries)
     return Manifest.of(listed), UNRECORDED
 
@@ -98,7 +98,7 @@ def starts_over_at_every_source(
     """Deliberate bug: throw a file's bytes away when a peer that sent them fails."""
     original(self, stats, entry, *rest)
     if stats.source.kind is ByteSource.PEER:
-        self._end(AttemptFault(FailureReason.SOURCE_UNAVAILABLE))
+        self._end(AttemptError(FailureReason.SOURCE_UNAVAILABLE))
         self._origin_fault = self._fault
         self._other_size = entry
 

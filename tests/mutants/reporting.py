@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.decisions.node import reporting
-from gpustack_delivery.errors import AttemptFault, NotReady
+from gpustack_delivery.errors import AttemptError, NotReadyError
 from gpustack_delivery.node import configuration, reporter
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.store.ledger.references import References
 from gpustack_delivery.store.markers import Marker
 from gpustack_delivery.store.partials import Partials
-from gpustack_delivery.vocabulary.node_store import ByteSource
 from tests.mutants.seams import Patch, breaks, wrapping
 
 
@@ -48,7 +48,7 @@ def rounds_the_last_use_to_the_nearest_hour(original: Any, entry: Any) -> Any:
 
 @breaks("NS-RES-13")
 def names_the_file_in_a_failure_message(patch: Patch) -> None:
-    patch.setattr(AttemptFault, "__str__", lambda fault: f"{fault.args[0]} {fault.detail}")
+    patch.setattr(AttemptError, "__str__", lambda fault: f"{fault.args[0]} {fault.detail}")
 
 
 @breaks("NS-RES-15")
@@ -94,7 +94,7 @@ def reports_an_unknown_source_as_hub(original: Any, wire: Any) -> Any:
 @wrapping(Attempt, "tries")
 def puts_the_error_detail_in_the_status(original: Any, self: Any) -> Any:
     return [
-        replace(one, fault=AttemptFault(one.fault.reason, f"{one.fault} {one.fault.detail}"))
+        replace(one, fault=AttemptError(one.fault.reason, f"{one.fault} {one.fault.detail}"))
         if one.fault
         else one
         for one in original(self)
@@ -162,5 +162,5 @@ def mounts_nothing_while_invalid(original: Any, self: Any, request: Any, *rest: 
     """Deliberate bug: refuse even cached models while the node's configuration is invalid."""
     fault = self.attempts._configuration.fault
     if fault:
-        raise NotReady(fault)
+        raise NotReadyError(fault)
     original(self, request, *rest)

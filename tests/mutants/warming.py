@@ -5,6 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition
+from gpustack_delivery.api_types.prefetch import DEGRADED, LAPSED
+from gpustack_delivery.api_types.selector import IN, Selector
 from gpustack_delivery.decisions.pods import rendering as pods
 from gpustack_delivery.decisions.pods.rendering import WarmUpPod, WarmUpTemplate, warm_up
 from gpustack_delivery.decisions.prefetches import availability
@@ -12,9 +15,6 @@ from gpustack_delivery.decisions.prefetches import planning as prefetching
 from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary
 from gpustack_delivery.decisions.settings import WARMUP_IMAGE
 from gpustack_delivery.node.csi.mounting import Mounter
-from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition
-from gpustack_delivery.vocabulary.prefetch import DEGRADED, LAPSED
-from gpustack_delivery.vocabulary.selector import IN, Selector
 from gpustack_delivery.worker.controllers import node_stores, pins, prefetches, targets
 from tests.mutants.seams import Patch, breaks, do_nothing, replacing, wrapping
 

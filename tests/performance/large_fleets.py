@@ -9,12 +9,12 @@ from contextlib import closing
 import msgspec
 
 from emulator.clock import ManualClock
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS
 from gpustack_delivery.kube.client import PAGE_SIZE
 from gpustack_delivery.peers.client import PeerClient
 from gpustack_delivery.peers.directory import Directory
 from gpustack_delivery.peers.options import PeerOptions
 from gpustack_delivery.ports import ListPage
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS
 from tests.network.fleets import LIMITS, RESERVED_SEEDS, outcome
 from tests.performance.bench import Bench
 from tests.performance.rows import MeasuredRow, Row

@@ -17,10 +17,10 @@ from statistics import median, quantiles
 from time import monotonic
 from typing import Any, Final
 
+from gpustack_delivery.api_types.resources import PODS
 from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.ports import ListSelection
-from gpustack_delivery.vocabulary.resources import PODS
 from spec_tests.waiting import eventually
 from tests.cluster import programs, registry
 from tests.cluster.cluster import NAMESPACE, Cluster, resolved

@@ -8,12 +8,12 @@ import time
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.trees import Trees
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from tests.performance.bench import OURS, Bench
 from tests.performance.rows import START, MeasuredRow
 from tests.performance.testbed import PluginProcess, start_testbed

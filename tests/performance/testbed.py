@@ -17,10 +17,10 @@ from typing import Any, Final
 
 from emulator.folders import remove_folder
 from emulator.hubs import HuggingFaceHub, LfsRule
+from gpustack_delivery.api_types import manifest as manifests
 from gpustack_delivery.decisions.node.waiting import CALL_SECONDS
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.huggingface import HuggingFace
-from gpustack_delivery.vocabulary import manifest as vocabulary
 from spec_tests import contract
 from spec_tests.contract import ExpectedTree
 from spec_tests.nodes import SpecNode
@@ -258,7 +258,7 @@ def _digest(repository: str, hub: HuggingFaceHub, commit: str) -> str:
     http = Http(ca_pem=hub.ca_pem or "", environment={})
     try:
         entries = HuggingFace(hub.url, http).list_tree(repository, commit, None)
-        return vocabulary.Manifest.of(entries).digest
+        return manifests.Manifest.of(entries).digest
     finally:
         http.close()
 

@@ -20,8 +20,8 @@ from itertools import count, cycle
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.node_store import ZONE_LABEL
 from gpustack_delivery.decisions.line.order import rank
-from gpustack_delivery.vocabulary.node_store import ZONE_LABEL
 from spec_tests import contract
 from spec_tests.waiting import pause
 from tests.performance.bench import Bench

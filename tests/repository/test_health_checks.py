@@ -12,6 +12,9 @@ import celpy
 import pytest
 import yaml
 
+from gpustack_delivery.api_types.artifact import ArtifactStatus, ModelArtifact
+from gpustack_delivery.api_types.node_store import ModelEntry
+from gpustack_delivery.api_types.prefetch import ModelPrefetch
 from gpustack_delivery.decisions.artifacts.artifact_conditions import with_resolved
 from gpustack_delivery.decisions.prefetches.availability import (
     TargetState,
@@ -19,9 +22,6 @@ from gpustack_delivery.decisions.prefetches.availability import (
     describe,
 )
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import ArtifactStatus, ModelArtifact
-from gpustack_delivery.vocabulary.node_store import ModelEntry
-from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
 from tests.repository.tree import ROOT
 
 (PATH,) = (ROOT / "docs").rglob("gitops.md")

@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 import yaml
 
-from gpustack_delivery.vocabulary.resources import Json
+from gpustack_delivery.api_types.resources import Json
 from tests.clients import helm
 from tests.repository.charts import CHART, NAMESPACE, RELEASE
 from tests.repository.tree import ROOT

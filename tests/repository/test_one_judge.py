@@ -15,7 +15,7 @@ import pytest
 
 from tests.repository.tree import SourceFile, parse, sources
 
-REPORTING: Final = {"decisions.node.reporting", "vocabulary.node_store"}
+REPORTING: Final = {"decisions.node.reporting", "api_types.node_store"}
 """The modules that build and parse a node's report."""
 JUDGED: Final = {
     "decisions.health.mountable_models": "judge_node",

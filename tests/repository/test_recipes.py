@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 import yaml
 
+from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH
+from gpustack_delivery.api_types.resources import DRIVER_NAME
+from gpustack_delivery.api_types.sources.credentials import BEARER_TOKEN
+from gpustack_delivery.api_types.sources.expiry import expiry_of
 from gpustack_delivery.decisions.authorization import HUB_CACHE
 from gpustack_delivery.decisions.pods.claims import claimed
 from gpustack_delivery.decisions.pods.client_home import suspects
 from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
 from gpustack_delivery.decisions.pods.pulling import PULL_POD_LABEL
-from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
-from gpustack_delivery.vocabulary.sources.credentials import BEARER_TOKEN
-from gpustack_delivery.vocabulary.sources.expiry import expiry_of
 from tests.repository.tree import ROOT
 
 

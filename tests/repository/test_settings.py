@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import NodeStoreSpec
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.wire import camel_case
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.settings import NODE_FIELDS, Setting
-from gpustack_delivery.vocabulary.node_store import NodeStoreSpec
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.wire import camel_case
 from tests.unit.wrong_specs import SCHEMAS, names
 
 SPEC = SCHEMAS["NodeModelStore"]
@@ -50,7 +50,7 @@ def test_the_node_reads_the_settings_field(setting: Setting[Any]) -> None:
     for name in NODE_FIELDS[setting].split("."):
         found = getattr(found, name, None)
     assert found == example, (
-        f"add the field {NODE_FIELDS[setting]} to NodeStoreSpec in vocabulary/node_store.py"
+        f"add the field {NODE_FIELDS[setting]} to NodeStoreSpec in api_types/node_store.py"
     )
 
 

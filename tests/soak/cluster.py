@@ -12,9 +12,9 @@ from typing import Any, Final, Self
 from conformance.embedded import CHART
 from emulator.cluster import Cluster
 from emulator.hubs import LfsRule
+from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.huggingface import HuggingFace
-from gpustack_delivery.vocabulary.manifest import Manifest
 from spec_tests.waiting import eventually
 from tests.unit.store.ingesting import noise
 

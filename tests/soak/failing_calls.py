@@ -19,7 +19,7 @@ from types import SimpleNamespace
 import pytest
 
 from gpustack_delivery.download.reuse import reuse_files
-from gpustack_delivery.errors import AttemptFault, HostFault
+from gpustack_delivery.errors import AttemptError, HostError
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.markers import encode_listing
 from gpustack_delivery.store.media.importing import Importer
@@ -143,7 +143,7 @@ def run(case, injection: Injection) -> Counter[str]:
         for attempt in range(_ATTEMPTS):
             folder = None
             failing = nullcontext() if attempt else disk.installed()
-            with failing, suppress(AttemptFault, HostFault, OSError):
+            with failing, suppress(AttemptError, HostError, OSError):
                 folder = case(cache)
             with cache.trees.hold(MANIFEST.digest) as tree:
                 if tree and (folder or case is not into_a_layout):

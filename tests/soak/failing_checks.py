@@ -16,6 +16,7 @@ from pathlib import Path, PurePosixPath
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+from gpustack_delivery.api_types.node_store import Watermarks
 from gpustack_delivery.decisions.authorization import KubeletDirectory
 from gpustack_delivery.errors import DeliveryError
 from gpustack_delivery.node.collector import Collector
@@ -25,7 +26,6 @@ from gpustack_delivery.store.checks.inspection import Inspection
 from gpustack_delivery.store.markers import write_marker
 from gpustack_delivery.store.node_cache import CacheHealth, NodeCache
 from gpustack_delivery.store.views import HubCacheView
-from gpustack_delivery.vocabulary.node_store import Watermarks
 from tests.soak.failing_disk import FailingDisk, Injection, attempt_in, empty_cache
 from tests.unit.fakes import FakeDisk, FakeMounts, ManualClock
 from tests.unit.node.fake_hub import manifest_of

@@ -17,7 +17,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.store import workers
@@ -148,7 +148,7 @@ def attempt_in(cache, manifest):
 
 
 def _no_thread(_):
-    raise HostFault("the store's tasks run on their caller's thread")
+    raise HostError("the store's tasks run on their caller's thread")
 
 
 @contextmanager

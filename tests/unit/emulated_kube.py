@@ -23,10 +23,10 @@ from emulator.errors import ApiError
 from emulator.state import State
 from emulator.timestamps import time
 from emulator.watching import ServerWatch
-from gpustack_delivery.errors import ApiFault, Gone, NotFound
+from gpustack_delivery.api_types.resources import Json, Resource
+from gpustack_delivery.errors import GoneError, KubeError, NotFoundError
 from gpustack_delivery.kube.responses import fault_of, parse_watch_event
 from gpustack_delivery.ports import ListPage, ListSelection, WatchEvent
-from gpustack_delivery.vocabulary.resources import Json, Resource
 
 CHART = Path(__file__).parents[2] / "chart"
 NAMESPACES = ("gpustack-system", "ns", "team", "team-a", "team-b")
@@ -53,7 +53,7 @@ class EmulatedWatch:
 
     def __init__(self, stream: ServerWatch) -> None:
         self._stream = stream
-        self.planned: list[WatchEvent | ApiFault] = []
+        self.planned: list[WatchEvent | KubeError] = []
         self.closed = self.silent = False
         self.reader = threading.get_native_id()  # the thread that opens a watch reads it
 
@@ -63,7 +63,7 @@ class EmulatedWatch:
             if not self.silent:
                 yield parse_watch_event(event.line())
         for planned in self.planned:
-            if isinstance(planned, ApiFault):
+            if isinstance(planned, KubeError):
                 raise planned
             yield planned
 
@@ -89,11 +89,11 @@ class EmulatedKube:
         self.watches: list[EmulatedWatch] = []
         self.calls: list[str] = []
         self.writes: list[Json] = []  # the body of every update
-        self.next_errors: list[ApiFault | None] = []  # raised by the next calls, in order
-        self.failing: dict[str, ApiFault] = {}  # raised by each call that has the prefix
+        self.next_errors: list[KubeError | None] = []  # raised by the next calls, in order
+        self.failing: dict[str, KubeError] = {}  # raised by each call that has the prefix
         self.missing: set[str] = set()  # plurals of uninstalled CRDs
         self.raw: dict[str, Any] = {}
-        self.reviews: dict[str, Json | ApiFault] = {}
+        self.reviews: dict[str, Json | KubeError] = {}
         self._client = Client(self._api)
         for definition in definitions():
             self._client.create(definition)
@@ -157,7 +157,7 @@ class EmulatedKube:
         """Expire every resourceVersion but the newest."""
         self._api.compact()
 
-    def break_watches(self, *planned: WatchEvent | ApiFault) -> None:
+    def break_watches(self, *planned: WatchEvent | KubeError) -> None:
         """End every open watch after these events or errors."""
         open_watches = self.watches
         self.watches = []
@@ -177,7 +177,7 @@ class EmulatedKube:
             if call.startswith(prefix):
                 raise error
         if resource.plural in self.missing:
-            raise NotFound("no such resource", code=404)
+            raise NotFoundError("no such resource", code=404)
         return {"apiVersion": resource.api_version, "kind": resource.kind}
 
     def within(self, seconds: float) -> EmulatedKube:
@@ -291,12 +291,12 @@ class EmulatedKube:
         return json.dumps(answer).encode()
 
     def _planned(self, answers: dict[str, Any], place: str) -> Any:
-        answer = answers.get(place, NotFound("not served", code=404))
-        if isinstance(answer, ApiFault):
+        answer = answers.get(place, NotFoundError("not served", code=404))
+        if isinstance(answer, KubeError):
             raise answer
         return answer
 
 
-def gone() -> Gone:
+def gone() -> GoneError:
     """Return the 410 for an expired resourceVersion."""
-    return Gone("too old", code=410)
+    return GoneError("too old", code=410)

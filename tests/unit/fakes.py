@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from emulator.idle import wait_until_idle
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.paths import is_dir, is_file
 from gpustack_delivery.ports import FilesystemUsage, Mount
 from spec_tests.waiting import WAIT_SECONDS, eventually
@@ -120,7 +120,7 @@ class SteppedClock(ManualClock):
 
 
 class FakeMounts:
-    """Fake mounts that exist only in a list. The call that `fail` names raises HostFault."""
+    """Fake mounts that exist only in a list. The call that `fail` names raises HostError."""
 
     def __init__(self, device: str = "8:1") -> None:
         self.lock = threading.Lock()
@@ -130,7 +130,7 @@ class FakeMounts:
 
     def _check(self, call: str) -> None:
         if self.fail == call:
-            raise HostFault(f"{call} failed")
+            raise HostError(f"{call} failed")
 
     def table(self) -> tuple[Mount, ...]:
         """Return the mounts."""
@@ -175,7 +175,7 @@ class FakeDisk:
     def usage(self, path: Path) -> FilesystemUsage:
         """Return the configured usage, plus the bytes that the `measure` callback returns."""
         if self.fail_usage:
-            raise HostFault("statfs failed")
+            raise HostError("statfs failed")
         more = self.measure() if self.measure else 0
         return FilesystemUsage(self.total_bytes, self.used_bytes + more)
 
@@ -189,14 +189,14 @@ class FakeDisk:
     def sync_file(self, path: Path) -> None:
         """Record the sync."""
         if self.fail_sync(path):
-            raise HostFault("sync failed") from OSError(errno.EIO, "failed")
+            raise HostError("sync failed") from OSError(errno.EIO, "failed")
         assert is_file(path)
         self.synced.append(path)
 
     def sync_directory(self, path: Path) -> None:
         """Record the sync."""
         if self.fail_sync(path):
-            raise HostFault("sync failed") from OSError(errno.EIO, "failed")
+            raise HostError("sync failed") from OSError(errno.EIO, "failed")
         assert is_dir(path)
         self.synced.append(path)
 

@@ -11,22 +11,22 @@ from functools import partial
 
 import pytest
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.causes import AT_CONTENT_HOST, OF_ARTIFACT, OF_NODE, Cause, remedy
 from gpustack_delivery.decisions.node.reporting import failure_message
 from gpustack_delivery.download.origin import Origin as Download
-from gpustack_delivery.download.responses import RetryableFailure
+from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.download.source import Wanted
-from gpustack_delivery.errors import AttemptFault, HubFault
+from gpustack_delivery.errors import AttemptError, SourceError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.node.delivery_faults import listing_fault
+from gpustack_delivery.node.delivery_errors import listing_fault
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.sources.buckets.hub import Buckets
 from gpustack_delivery.sources.hub_api import unavailable
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.modelscope import ModelScope
 from gpustack_delivery.sources.oci import Registries
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from gpustack_delivery.worker.controllers.artifact_sources import step_failure
 from tests.unit.fakes import refusing_address
 from tests.unit.origin import (
@@ -117,18 +117,18 @@ class Asked:
         yield lambda: hub.probe(repository, commit, None)
         yield lambda: hub.list_tree(repository, commit, None)
 
-    def download(self) -> AttemptFault:
+    def download(self) -> AttemptError:
         """Request a file as a node does, and return the failure."""
         hub = self.hub
         repository = self.repository
         url = hub.file_url(repository, self.commit, FILE)
         signer = hub.signer(repository, None)
-        with pytest.raises((AttemptFault, RetryableFailure)) as caught:
+        with pytest.raises((AttemptError, RetryableError)) as caught:
             Download(self.http, SystemClock(), lambda _: url, lambda: signer).open(
                 Wanted(FILE, 0, FILE.size_bytes)
             )
         failure = caught.value
-        return failure if isinstance(failure, AttemptFault) else failure.final()  # type: ignore[attr-defined]
+        return failure if isinstance(failure, AttemptError) else failure.final()  # type: ignore[attr-defined]
 
 
 def source(party: str, url: str, stack: ExitStack) -> Asked:
@@ -161,7 +161,7 @@ def test_artifact_and_node_statuses_name_the_cause_and_its_remedy(
         asked = source(party, url, stack)
         on_node = []
         for request in asked.requests(party):
-            with pytest.raises(HubFault) as caught:
+            with pytest.raises(SourceError) as caught:
                 request()
             condition = step_failure(caught.value).message
             if party == "content host":
@@ -197,7 +197,7 @@ def test_a_failure_says_that_it_went_through_a_proxy(party: str, answer: Handler
         hub_class = ModelScope if party == "ModelScope" else HuggingFace
         asked = Asked(http, hub_class("http://hub.example", http))
         for request in asked.requests(party):
-            with pytest.raises(HubFault) as caught:
+            with pytest.raises(SourceError) as caught:
                 request()
             assert step_failure(caught.value).message.startswith(f"asking hub.example {route}: ")
             assert route in str(listing_fault(caught.value, ""))
@@ -224,7 +224,7 @@ def test_a_hubs_own_refusal_is_told_from_a_proxys(
         asked = Asked(http, hub_class(server.url, http))
         proof = partial(asked.hub.prove, REPOSITORY, COMMIT, [FILE], None)
         for request in (*asked.requests("hub"), proof):
-            with pytest.raises(HubFault) as caught:
+            with pytest.raises(SourceError) as caught:
                 request()
             assert step_failure(caught.value).foreign == foreign
 

@@ -17,10 +17,10 @@ import pytest
 from conformance.embedded import Embedded, host_fault
 from emulator.cluster import Cluster
 from emulator.errors import ApiError
+from gpustack_delivery.api_types.resources import Json, Resource
 from gpustack_delivery.decisions.settings import DOWNLOAD_CONCURRENCY, SETTINGS
-from gpustack_delivery.errors import Invalid
+from gpustack_delivery.errors import InvalidError
 from gpustack_delivery.kube.client import KubeClient, connect
-from gpustack_delivery.vocabulary.resources import Json, Resource
 from spec_tests.waiting import WAIT_SECONDS, eventually
 from tests.unit.wrong_specs import GOOD, ODD, SCHEMAS, FieldPath, names, walk, wrong_specs
 
@@ -259,7 +259,7 @@ def test_a_wrong_setting_is_refused_and_a_stored_one_changes_nothing(env: Runnin
     spec = env.node_spec()
     wrongs: tuple[object, ...] = (5, True, [], {}, ODD, "x" * 70_000)
     for setting, wrong in itertools.product(SETTINGS, wrongs):
-        with pytest.raises(Invalid) as caught:
+        with pytest.raises(InvalidError) as caught:
             kube.merge_patch(SETTING, setting.name, {"spec": {"value": wrong}}, place)
         assert "value" in caught.value.detail, (setting.name, str(wrong)[:60])
     secret = {"stringData": {setting.name: ODD for setting in SETTINGS}}

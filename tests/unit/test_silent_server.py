@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.kube.client import connect
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from spec_tests.waiting import eventually
 from tests.unit.fakes import write_kubeconfig
 from tests.unit.node.harness import NodeHarness
@@ -56,14 +56,14 @@ def test_abort_requests_interrupts_every_phase(
     tmp_path: Path, scheme: str, *, accepts: bool
 ) -> None:
     """A request in flight fails at once, and so do later ones."""
-    faults: list[Unreachable] = []
+    faults: list[UnreachableError] = []
     with SilentServer(accepts=accepts) as server:
         kube = connect(str(write_kubeconfig(tmp_path, f"{scheme}://{server.address}")))
 
         def send_request() -> None:
             try:
                 kube.within(3600.0).get(MODEL_ARTIFACTS, "a", "ns")
-            except Unreachable as fault:
+            except UnreachableError as fault:
                 faults.append(fault)
 
         thread = threading.Thread(target=send_request)

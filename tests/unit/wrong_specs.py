@@ -7,9 +7,9 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.api_types.wire import camel_case
 from gpustack_delivery.decisions.settings import NODE_FIELDS
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.wire import camel_case
 from tests.unit.emulated_kube import definitions
 
 Step: TypeAlias = str | int

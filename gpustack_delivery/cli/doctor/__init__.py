@@ -20,6 +20,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.doctor.cluster import check_cluster
 from gpustack_delivery.cli.doctor.finding import Finding, rewrite_commands
@@ -28,12 +29,11 @@ from gpustack_delivery.cli.doctor.printing import print_finding
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir, operator_namespace
 from gpustack_delivery.cli.shell import IF_VALUES
 from gpustack_delivery.decisions.addresses import object_name_problem
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.host.platforms import require_linux
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import add_output_argument, write_data
-from gpustack_delivery.vocabulary.resources import Json
 
 EXAMPLES: Final = """\
   gpustack-delivery doctor      # check the cluster of the current context
@@ -59,7 +59,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     if args.node_name:
         problem = object_name_problem(args.node_name)
         if problem:
-            raise ConfigurationFault(f"--node-name {problem}: {args.node_name!r}")
+            raise ConfigurationError(f"--node-name {problem}: {args.node_name!r}")
         require_linux("checking a node")
     findings = []
     for found in _findings(args, clock or SystemClock()):
@@ -86,7 +86,7 @@ def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
     cache = Path(args.cache_root)
     try:
         kube, _ = open_cluster(args)
-    except ConfigurationFault as fault:
+    except ConfigurationError as fault:
         if args.kubeconfig or args.context or args.namespace:
             raise
         yield from check_machine(kubelet, cache)  # these checks need no cluster

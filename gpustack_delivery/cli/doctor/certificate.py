@@ -10,13 +10,13 @@ from typing import Final
 
 from cryptography import x509
 
-from gpustack_delivery.cli.doctor.finding import Notice, Problem
+from gpustack_delivery.api_types.resources import SECRETS, Json
+from gpustack_delivery.api_types.wire import format_time
+from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError
 from gpustack_delivery.httpd.certificates import expiry_of
 from gpustack_delivery.httpd.pem import read_certificates
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import SECRETS, Json
-from gpustack_delivery.vocabulary.wire import format_time
 
 _RENEW: Final = (
     "renew it in that Secret, with any CA that ends soon, or the API server cannot call the "
@@ -34,18 +34,20 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
     secret = get_or_none(kube, SECRETS, name, worker["metadata"]["namespace"])
     if secret is None:
         message = f"the Secret {name} does not exist, so no new worker starts"
-        raise Problem(message, "create it, or correct the chart's value worker.certificateSecret")
+        raise ProblemError(
+            message, "create it, or correct the chart's value worker.certificateSecret"
+        )
     try:
         expiry = expiry_of(_read(secret, "tls.crt"), _read(secret, "ca.crt"))
     except (ValueError, x509.InvalidVersion) as error:
         message = f"a certificate in the Secret {name} cannot be read: {error}"
-        raise Problem(message, "see `Your own certificate` in docs/installing.md") from None
+        raise ProblemError(message, "see `Your own certificate` in docs/installing.md") from None
     what = f"the certificate chain in the Secret {name}"
     end = format_time(expiry.ends_at)
     if now >= expiry.ends_at:
-        raise Problem(f"{what} expired at {end}", _RENEW)
+        raise ProblemError(f"{what} expired at {end}", _RENEW)
     if now > expiry.overdue_at:
-        raise Notice(f"{what} expires at {end}", _RENEW)
+        raise NoticeError(f"{what} expires at {end}", _RENEW)
     return f"{what} is valid until {end}"
 
 

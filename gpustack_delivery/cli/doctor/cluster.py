@@ -12,12 +12,18 @@ from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Final
 
+from gpustack_delivery.api_types.resources import (
+    MODEL_ARTIFACTS,
+    MUTATING_WEBHOOKS,
+    VALIDATING_WEBHOOKS,
+    Json,
+)
 from gpustack_delivery.cli.doctor.certificate import check_certificate
 from gpustack_delivery.cli.doctor.controllers import check_controllers
 from gpustack_delivery.cli.doctor.definitions import check_definitions
 from gpustack_delivery.cli.doctor.finding import (
     Finding,
-    Problem,
+    ProblemError,
     check,
     check_each,
     lacks_permission,
@@ -53,17 +59,11 @@ from gpustack_delivery.cli.doctor.workloads import (
     unreachable_worker,
 )
 from gpustack_delivery.cli.shell import command
-from gpustack_delivery.errors import ApiFault, NotFound
+from gpustack_delivery.errors import KubeError, NotFoundError
 from gpustack_delivery.kube.client import KubeClient
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.kube.responses import decode, fault_of
 from gpustack_delivery.ports import Clock, ForwardedRequest
-from gpustack_delivery.vocabulary.resources import (
-    MODEL_ARTIFACTS,
-    MUTATING_WEBHOOKS,
-    VALIDATING_WEBHOOKS,
-    Json,
-)
 from gpustack_delivery.worker.public_api.registration import API_SERVICES
 
 _TIMEOUT_SECONDS: Final = 15.0
@@ -80,7 +80,7 @@ def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Fi
         return
     yield check("clock", partial(check_clock, kube, clock))
     now = clock.now()
-    with suppress(ApiFault, ValueError):
+    with suppress(KubeError, ValueError):
         now = _server_time(kube) or now  # the ages of objects must not depend on our clock
     installation = Installation(kube)
     objects = ClusterObjects(kube)
@@ -132,10 +132,10 @@ def _check_worker(
 def _version(kube: KubeClient) -> str:
     found = decode(kube.get_raw("/version", timeout_seconds=_TIMEOUT_SECONDS)) or {}
     if "gitVersion" not in found:
-        raise Problem("the server is not a Kubernetes API server", "correct the kubeconfig")
+        raise ProblemError("the server is not a Kubernetes API server", "correct the kubeconfig")
     minor = "".join(filter(str.isdigit, found.get("minor", "")))
     if int(minor or 0) < _OLDEST_MINOR:
-        raise Problem(
+        raise ProblemError(
             f"Kubernetes {found['gitVersion']} is too old", f"upgrade it to 1.{_OLDEST_MINOR}"
         )
     return f"Kubernetes {found['gitVersion']}"
@@ -159,7 +159,7 @@ def check_clock(kube: KubeClient, clock: Clock) -> str:
     skew = round(clock.now() - theirs)
     if abs(skew) > _MAX_SKEW_SECONDS:
         where = "ahead of" if skew > 0 else "behind"
-        raise Problem(
+        raise ProblemError(
             f"this machine is {abs(skew)} s {where} the API server, so certificates and tokens "
             "may be refused",
             "synchronize both clocks with NTP",
@@ -198,9 +198,9 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
     if "failed calling webhook" in fault.detail and MODEL_ARTIFACTS.group in fault.detail:
         raise unreachable_worker(installation, fault.detail, "webhook")
     message = f"not tried, since no ModelArtifact can be created: {fault.detail or fault}"
-    if (isinstance(fault, NotFound) and not fault.reason) or "definition" in fault.detail:
-        raise Problem(message, "see the line `definitions`")
-    raise Problem(message, f"if only {namespace} is affected, choose another with --namespace")
+    if (isinstance(fault, NotFoundError) and not fault.reason) or "definition" in fault.detail:
+        raise ProblemError(message, "see the line `definitions`")
+    raise ProblemError(message, f"if only {namespace} is affected, choose another with --namespace")
 
 
 def _public_api(installation: Installation) -> str:
@@ -217,7 +217,7 @@ def _public_api(installation: Installation) -> str:
         if available.get("status") != "True":
             details = available.get("message", "the API server has not checked it yet")
             cure = unreachable_worker(installation, details, "public-api")
-            raise Problem(
+            raise ProblemError(
                 f"{name} is not available, which blocks namespace deletion cluster-wide: {details}",
                 f"{cure.remedy}; if that must wait, unregister the API, which loses no data",
                 command("kubectl delete apiservice --ignore-not-found {}", _PUBLIC_APIS),

@@ -8,23 +8,23 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import Notice, Problem, named
+from gpustack_delivery.api_types.resources import PODS, Json
+from gpustack_delivery.api_types.wire import parse_time
+from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, named
 from gpustack_delivery.cli.doctor.workloads import WORKER, labels_of
 from gpustack_delivery.cli.shell import command
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.kube import controller
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.terminal import one_line
-from gpustack_delivery.vocabulary.resources import PODS, Json
-from gpustack_delivery.vocabulary.wire import parse_time
 
 _RECENT: Final = "container=main&timestamps=true&sinceSeconds=900&tailLines=5000"
 _PERSISTENT_SECONDS: Final = 30.0
 _TIMEOUT_SECONDS: Final = 15.0
 
 
-def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[Problem | str]:
+def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[ProblemError | str]:
     """Yield a problem for each controller that keeps failing for some objects."""
     namespace = worker["metadata"]["namespace"]
     log = ""
@@ -38,11 +38,11 @@ def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[Problem 
         path = f"{PODS.path(namespace, pod['metadata']['name'], 'log')}?{_RECENT}"
         try:
             log += kube.get_raw(path, timeout_seconds=_TIMEOUT_SECONDS).decode(errors="replace")
-        except ApiFault as fault:
+        except KubeError as fault:
             if fault.code in (404, 501):  # the Pod has just gone, or the cluster is emulated
                 continue
             message = f"a worker's log cannot be read: {fault.detail or fault}"
-            raise Notice(message, "look for `failed` in it", show_log) from None
+            raise NoticeError(message, "look for `failed` in it", show_log) from None
     times: dict[tuple[str, str], list[float]] = {}
     errors = {}
     for time, name, key, error in controller.read_failures(log):
@@ -54,7 +54,7 @@ def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[Problem 
             failing.setdefault(name, []).append(key)
     for name, keys in failing.items():
         message = f"{name} keeps failing for {named(keys)}: {one_line(errors[name, keys[-1]])}"
-        yield Problem(
+        yield ProblemError(
             message, "check for a missing permission or a policy that denies the write", show_log
         )
     if not failing:

@@ -12,16 +12,9 @@ from typing import Any, Final
 
 import yaml
 
-from gpustack_delivery.cli.doctor.finding import Problem, named
-from gpustack_delivery.cli.doctor.objects import full_name, release_finalizers, stored
-from gpustack_delivery.cli.shell import command
-from gpustack_delivery.errors import NotFound
-from gpustack_delivery.host.paths import exists
-from gpustack_delivery.kube.objects import get_or_none, list_all
-from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.artifact import FINALIZER
-from gpustack_delivery.vocabulary.consumers import INSTANCE_TYPES, INSTANCES, MODEL_DEPLOYMENTS
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.artifact import FINALIZER
+from gpustack_delivery.api_types.consumers import INSTANCE_TYPES, INSTANCES, MODEL_DEPLOYMENTS
+from gpustack_delivery.api_types.resources import (
     MODEL_ARTIFACTS,
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
@@ -30,6 +23,13 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
     Resource,
 )
+from gpustack_delivery.cli.doctor.finding import ProblemError, named
+from gpustack_delivery.cli.doctor.objects import full_name, release_finalizers, stored
+from gpustack_delivery.cli.shell import command
+from gpustack_delivery.errors import NotFoundError
+from gpustack_delivery.host.paths import exists
+from gpustack_delivery.kube.objects import get_or_none, list_all
+from gpustack_delivery.ports import Kube
 
 CHART: Final = Path(__file__).parents[2] / "chart"  # the node's image has none
 _DEFINITIONS: Final = Resource(
@@ -51,9 +51,9 @@ _APPLY: Final = command("kubectl apply --server-side --force-conflicts -f chart/
 _FROM_CHECKOUT: Final = "apply the CRDs from your checkout"
 
 
-def check_definitions(kube: Kube) -> Iterator[Problem | str]:
+def check_definitions(kube: Kube) -> Iterator[ProblemError | str]:
     """Yield the CRDs that are being deleted, absent, or lack fields of the chart's."""
-    problems: list[Problem | str] = []
+    problems: list[ProblemError | str] = []
     missing = []
     older = []
     for kind in (*_REQUIRED, *_OPTIONAL):
@@ -70,10 +70,12 @@ def check_definitions(kube: Kube) -> Iterator[Problem | str]:
             if lacking:
                 older.append(f"{kind.kind} lacks {min(lacking)}")
     if missing:
-        problems.append(Problem(f"not installed: {', '.join(missing)}", _FROM_CHECKOUT, _APPLY))
+        problems.append(
+            ProblemError(f"not installed: {', '.join(missing)}", _FROM_CHECKOUT, _APPLY)
+        )
     if older:
         message = f"older than this version: {', '.join(older)}"
-        problems.append(Problem(message, _FROM_CHECKOUT, _APPLY))
+        problems.append(ProblemError(message, _FROM_CHECKOUT, _APPLY))
     if problems:
         yield from problems
     elif exists(CHART):
@@ -82,14 +84,14 @@ def check_definitions(kube: Kube) -> Iterator[Problem | str]:
         yield "the CRDs exist"
 
 
-def _being_deleted(kube: Kube, kind: Resource) -> Problem:
+def _being_deleted(kube: Kube, kind: Resource) -> ProblemError:
     """Return the problem of a CRD that is being deleted.
 
     A deletion cannot be undone, so the remedy is to let it finish and then to apply the CRD again.
     """
     name = f"{kind.plural}.{kind.group}"
     held = []
-    with suppress(NotFound):
+    with suppress(NotFoundError):
         held = [one for one in list_all(kube, kind) if one["metadata"].get("finalizers")]
     commands = []
     if kind == MODEL_ARTIFACTS:
@@ -105,7 +107,7 @@ def _being_deleted(kube: Kube, kind: Resource) -> Problem:
     message = f"the CRD {name} is being deleted, so no {kind.kind} can be created"
     if held:
         message += f"; finalizers hold {named([full_name(one) for one in held])}"
-    return Problem(
+    return ProblemError(
         message,
         f"save any {kind.kind} for which you have no manifest. Then let the deletion end, which "
         f"skips the cleanup of any finalizer, {back}, and apply your objects again",

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import Notice
+from gpustack_delivery.cli.doctor.finding import NoticeError
 from gpustack_delivery.cli.shell import Command
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.host.linux import SystemClock
@@ -29,10 +29,10 @@ _CLEARLY_FASTER: Final = 1.5
 _EXAMPLE_BYTES: Final = 100 << 30
 
 
-def slow_disk(what: str, *commands: Command, where: str = "on local NVMe") -> Notice:
+def slow_disk(what: str, *commands: Command, where: str = "on local NVMe") -> NoticeError:
     """Return the warning for a slow disk, with any `commands` that would measure it now."""
     remedy = f"put modelManager.rootPath {where}, or prefetch the models (docs/installing.md)"
-    return Notice(
+    return NoticeError(
         f"{what}; below {format_size(SLOW_BYTES_PER_SECOND)}/s, a first start is slower than an "
         "engine that streams its weights",
         f"{remedy}; to measure the disk now" if commands else remedy,
@@ -45,7 +45,7 @@ def check_speed(cache: Path, kubelet: Path) -> str:
     try:
         rate = _write_rate(cache)
     except OSError as error:
-        raise Notice(
+        raise NoticeError(
             f"not measured: {error.strerror}", "see the line `cache`, or be root"
         ) from None
     if not rate:

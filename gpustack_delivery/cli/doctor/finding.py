@@ -1,8 +1,9 @@
 """The result of a check, and the conversion of exceptions to results.
 
-A check is a function that returns a message if all is well, and raises `Problem` or `Notice` if
-not. `check` runs one and turns any outcome into a `Finding`, so a failing check does not stop the
-others. A check with several results yields them instead, and is run by `check_each`.
+A check is a function that returns a message if all is well, and raises `ProblemError` or
+`NoticeError` if not. `check` runs one and turns any outcome into a `Finding`, so a failing check
+does not stop the others. A check with several results yields them instead, and is run by
+`check_each`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final
 
 from gpustack_delivery.cli.shell import Command
 from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.errors import ApiFault, ConfigurationFault, DeliveryError, Forbidden
+from gpustack_delivery.errors import ConfigurationError, DeliveryError, ForbiddenError, KubeError
 from gpustack_delivery.redaction import describe_defect, redact
 
 # The API server also answers 403 for other reasons, such as a quota or an admission policy. Only
@@ -42,7 +43,7 @@ class Finding:
     commands: tuple[str, ...] = ()
 
 
-class Problem(Exception):
+class ProblemError(Exception):
     """Raised by a check that fails, with a remedy and the shell commands for it, in order."""
 
     def __init__(self, message: str, remedy: str, *commands: Command) -> None:
@@ -51,7 +52,7 @@ class Problem(Exception):
         self.commands = commands
 
 
-class Notice(Problem):
+class NoticeError(ProblemError):
     """A problem that is shown as a warning, because a tenant caused it or it blocks no Pod."""
 
 
@@ -79,14 +80,14 @@ def named(names: Sequence[str]) -> str:
     return abbreviate(names, limit=_NAMED)
 
 
-def lacks_permission(fault: ApiFault) -> bool:
+def lacks_permission(fault: KubeError) -> bool:
     """Return whether a request was refused because the caller lacks an RBAC permission."""
-    return isinstance(fault, Forbidden) and bool(_LACKS_PERMISSION.search(fault.detail))
+    return isinstance(fault, ForbiddenError) and bool(_LACKS_PERMISSION.search(fault.detail))
 
 
-def check_each(name: str, run: Callable[[], Iterable[Problem | str]]) -> Iterator[Finding]:
+def check_each(name: str, run: Callable[[], Iterable[ProblemError | str]]) -> Iterator[Finding]:
     """Run a check that yields several results; if it raises, that is one more finding."""
-    results: list[Problem | str] = []
+    results: list[ProblemError | str] = []
 
     def collect() -> str:
         results.extend(run())
@@ -102,9 +103,9 @@ def check(name: str, run: Callable[[], str]) -> Finding:
     """Run a check and turn its message, or any exception, into a finding."""
     try:
         return _finding(name, run())
-    except Problem as problem:
+    except ProblemError as problem:
         return _finding(name, problem)
-    except ApiFault as fault:
+    except KubeError as fault:
         message = ": ".join(filter(None, (str(fault), fault.detail)))
         remedy = "correct the error that the API server reports"
         if lacks_permission(fault):
@@ -114,7 +115,7 @@ def check(name: str, run: Callable[[], str]) -> Finding:
             remedy = "log in again, or correct the kubeconfig"
         elif not 400 <= fault.code < 500:
             remedy = "check that the API server is running and reachable from here"
-    except ConfigurationFault as fault:
+    except ConfigurationError as fault:
         message = str(fault)
         remedy = "correct the Settings, or this process's environment"
     except DeliveryError as fault:
@@ -124,12 +125,12 @@ def check(name: str, run: Callable[[], str]) -> Finding:
         _log.error("the check %s failed: %s", name, describe_defect(error))
         message = f"internal error in this check: {type(error).__name__}"
         remedy = "report it with the stack trace on standard error"
-    return _finding(name, Problem(message, remedy))
+    return _finding(name, ProblemError(message, remedy))
 
 
-def _finding(name: str, result: Problem | str) -> Finding:
+def _finding(name: str, result: ProblemError | str) -> Finding:
     message = redact(str(result).strip())
     if isinstance(result, str):
         return Finding(name, ok=True, message=message)
-    warning = isinstance(result, Notice)
+    warning = isinstance(result, NoticeError)
     return Finding(name, warning, message, result.remedy, warning, result.commands)

@@ -10,9 +10,9 @@ from typing import Final
 
 import yaml
 
+from gpustack_delivery.api_types.resources import SECRETS, Json
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import SECRETS, Json
 
 DEPLOYED: Final = "deployed"
 

@@ -12,6 +12,11 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.node_store import HubAccess, ca_bundle_of
+from gpustack_delivery.api_types.patterns import FileSelection
+from gpustack_delivery.api_types.resources import CONFIG_MAPS, MODEL_ARTIFACTS
+from gpustack_delivery.api_types.sources import HubKind, HubSource
 from gpustack_delivery.causes import (
     OF_ARTIFACT,
     Cause,
@@ -20,22 +25,17 @@ from gpustack_delivery.causes import (
     is_web_page,
     remedy,
 )
-from gpustack_delivery.cli.doctor.finding import Finding, Problem, check
+from gpustack_delivery.cli.doctor.finding import Finding, ProblemError, check
 from gpustack_delivery.cli.shell import command
 from gpustack_delivery.decisions.endpoints import read_endpoints
-from gpustack_delivery.errors import ApiFault, HubFault, ResolutionReason
+from gpustack_delivery.errors import KubeError, ResolutionReason, SourceError
 from gpustack_delivery.kube.objects import list_all
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.net.proxies import ProxyRule
 from gpustack_delivery.net.signing import unsigned
 from gpustack_delivery.ports import Hub, Kube, Signer
 from gpustack_delivery.redaction import redacted_url
 from gpustack_delivery.sources.hubs import new_hub
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.node_store import HubAccess, ca_bundle_of
-from gpustack_delivery.vocabulary.patterns import FileSelection
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 
 _CHECK_NETWORK: Final = (
     "check the endpoint, proxy and CA bundle Settings, and the node's egress rules"
@@ -50,7 +50,7 @@ def check_hubs(kube: Kube, namespace: str, access: HubAccess) -> Iterator[Findin
     """
     try:
         artifacts = [ModelArtifact.from_wire(item) for item in list_all(kube, MODEL_ARTIFACTS)]
-    except ApiFault:  # the permissions check reports it
+    except KubeError:  # the permissions check reports it
         artifacts = []
     sources = [artifact.spec.source for artifact in artifacts]
     named = {source.hub for source in sources if isinstance(source, HubSource)}
@@ -81,15 +81,15 @@ def _server(kube: Kube, namespace: str, access: HubAccess, url: str) -> str:
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         try:
             status = http.call("GET", f"{url}/", follow=False, limit_bytes=0).status
-        except TransportFault as fault:
+        except TransportError as fault:
             raise _no_answer(url, via, str(fault), fault.cause) from None
     if status > 501:
         raise _no_answer(url, via, f"HTTP {status}", cause_of_status(status))
     return f"{url} answers {via}"
 
 
-def _no_answer(url: str, via: str, why: str, cause: Cause | None) -> Problem:
-    return Problem(
+def _no_answer(url: str, via: str, why: str, cause: Cause | None) -> ProblemError:
+    return ProblemError(
         f"{url} does not answer {via}: {why}", remedy(cause, OF_ARTIFACT) or _CHECK_NETWORK
     )
 
@@ -109,7 +109,7 @@ def _hub(
         try:
             # This repository does not exist: a refusal shows that the hub is reachable.
             hub.resolve("gpustack/doctor", "main", None)
-        except HubFault as fault:
+        except SourceError as fault:
             if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE or fault.cause is Cause.WEB_PAGE:
                 raise _no_answer(endpoint, via, str(fault), fault.cause) from None
         return f"{endpoint} answers {via}{_files(http, hub, kind, artifacts)}"
@@ -130,7 +130,7 @@ def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifac
         try:
             selection = FileSelection(artifact.spec.patterns)
             entries = hub.list_tree(source.repository, resolved.revision, None, selection)
-        except HubFault:
+        except SourceError:
             continue  # it is no longer public
         largest = max(entries, key=lambda entry: entry.size_bytes, default=None)
         if largest:
@@ -146,7 +146,7 @@ def _first_byte(http: Http, url: str, signer: Signer | None) -> str:
         host = urlsplit(found).netloc
         token = signer if found == url else unsigned(signer)
         response = http.call("GET", found, token=token, headers=_FIRST_BYTE, limit_bytes=0)
-    except TransportFault as fault:
+    except TransportError as fault:
         raise _no_files(host, str(fault), fault.cause) from None
     if response.status >= 300:
         raise _no_files(host, f"HTTP {response.status}", cause_of_status(response.status))
@@ -155,8 +155,8 @@ def _first_byte(http: Http, url: str, signer: Signer | None) -> str:
     return f", and {host} sends files"
 
 
-def _no_files(host: str, why: str, cause: Cause | None) -> Problem:
-    return Problem(
+def _no_files(host: str, why: str, cause: Cause | None) -> ProblemError:
+    return ProblemError(
         f"the hub answers, but {host}, which has its files, does not send them: {why}",
         remedy(cause, Reader(host=host)) or f"let the node reach {host} too",
     )
@@ -176,7 +176,7 @@ def _ca_bundle(kube: Kube, namespace: str, access: HubAccess) -> str:
     found = list_all(kube, CONFIG_MAPS, namespace, field_selector=f"metadata.name={name}")
     bundle = "".join(map(ca_bundle_of, found))
     if not bundle.strip():
-        raise Problem(
+        raise ProblemError(
             f"the ConfigMap {name}, the CA bundle, has no ca.crt in {namespace}",
             "create it from your file ca.crt",
             command("kubectl create configmap {} -n {} --from-file=ca.crt", name, namespace),

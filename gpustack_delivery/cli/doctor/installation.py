@@ -12,17 +12,17 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final
 
-from gpustack_delivery.cli.doctor.finding import Notice, Problem, named
+from gpustack_delivery.api_types.conditions import TRUE, read_conditions
+from gpustack_delivery.api_types.resources import LEASES, SECRETS, Json, Resource
+from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, named
 from gpustack_delivery.cli.doctor.helm import DEPLOYED, HelmRecord, read_record
 from gpustack_delivery.cli.doctor.objects import release_finalizers, resource_of
 from gpustack_delivery.cli.shell import IF_VALUES, Command, command
 from gpustack_delivery.decisions.settings import SECRET_NAME
-from gpustack_delivery.errors import NotFound
+from gpustack_delivery.errors import NotFoundError
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.version import build_version
-from gpustack_delivery.vocabulary.conditions import TRUE, read_conditions
-from gpustack_delivery.vocabulary.resources import LEASES, SECRETS, Json, Resource
 
 LABEL: Final = ("app.kubernetes.io/name", "gpustack-delivery")
 KINDS: Final = {
@@ -51,7 +51,7 @@ _INSTALL: Final = "from your checkout, install the chart with your values, or sy
 class Installation:
     """The chart's objects in a cluster and Helm's record of them, each read on first use.
 
-    Every member raises `ApiFault` if what it needs cannot be read.
+    Every member raises `KubeError` if what it needs cannot be read.
     """
 
     def __init__(self, kube: Kube) -> None:
@@ -63,7 +63,7 @@ class Installation:
         found: list[Json] = []
         for version, kinds in KINDS.items():
             for kind in kinds:
-                with suppress(NotFound):  # no Prometheus Operator
+                with suppress(NotFoundError):  # no Prometheus Operator
                     resource = resource_of(version, kind)
                     found += list_all(self.kube, resource, label_selector="=".join(LABEL))
         return [one for one in found if "helm.sh/hook" not in _metadata(one, "annotations")]
@@ -104,12 +104,14 @@ class Installation:
         """Return the release's first object of a kind, such as its Deployment, or None."""
         return next(iter(self.find_all(kind)), None)
 
-    def lost(self, message: str, *first: Command, kind: type[Problem] = Problem) -> Problem:
+    def lost(
+        self, message: str, *first: Command, kind: type[ProblemError] = ProblemError
+    ) -> ProblemError:
         """Return a problem whose remedy is to apply the release again.
 
         Args:
             first: the commands to run before that.
-            kind: `Notice` makes it a warning.
+            kind: `NoticeError` makes it a warning.
         """
         if self.home and self.record:
             release, namespace = self.home
@@ -131,7 +133,7 @@ class Installation:
         return kind(message, remedy, *first)
 
     @cached_property
-    def namespace_problem(self) -> Problem | None:
+    def namespace_problem(self) -> ProblemError | None:
         """Return a problem if the chart is missing, or its namespace is gone or terminating."""
         release, name = self.home or ("gpustack-delivery", "gpustack-system")
         install = command(
@@ -142,12 +144,12 @@ class Installation:
         namespace = get_or_none(self.kube, _NAMESPACES, name)
         if namespace is None or not namespace["metadata"].get("deletionTimestamp"):
             if self.home is None:
-                return Problem("the chart is not installed", _INSTALL, install)
+                return ProblemError("the chart is not installed", _INSTALL, install)
             if namespace:
                 return None
             message = f"{name} is gone, with the worker, the plugins and the Settings"
             remedy = f"{_INSTALL}; then set the Settings again"
-            return Problem(message, remedy, install)
+            return ProblemError(message, remedy, install)
         conditions = read_conditions(namespace.get("status") or {})
         held = [one.message for one in conditions if one.status == TRUE]
         apis = [one["metadata"]["name"] for one in self.objects if one["kind"] == "APIService"]
@@ -156,7 +158,7 @@ class Installation:
         if apis:
             remedy = f"unregister the public API, or no namespace's deletion ends; {remedy}"
             first.append(command("kubectl delete apiservice {}", apis))
-        return Problem(
+        return ProblemError(
             "; ".join([f"{name} is being deleted, with the worker, plugins and Settings", *held]),
             remedy,
             *first,
@@ -184,7 +186,7 @@ def describe_versions(installation: Installation) -> str:
     return text
 
 
-def check_objects(installation: Installation) -> Iterator[Problem | str]:
+def check_objects(installation: Installation) -> Iterator[ProblemError | str]:
     """Yield problems for the chart's objects that are being deleted, absent or changed."""
     record = installation.record
     problems = []
@@ -211,10 +213,10 @@ def check_objects(installation: Installation) -> Iterator[Problem | str]:
         problems.append(installation.lost(f"absent: {named(absent)}"))
     if record and record.newest_status != DEPLOYED:
         message = f"Helm's last operation is {record.newest_status}, unless it is still running"
-        problems.append(installation.lost(message, kind=Notice))
+        problems.append(installation.lost(message, kind=NoticeError))
     elif changed:
         message = f"changed since Helm wrote them: {named(changed)}; the remedy undoes that"
-        problems.append(installation.lost(message, kind=Notice))
+        problems.append(installation.lost(message, kind=NoticeError))
     yield from problems
     if not problems and record:
         yield f"as in revision {record.revision} of the release"

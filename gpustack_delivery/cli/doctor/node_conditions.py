@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import Problem, named
+from gpustack_delivery.api_types.resources import PODS
+from gpustack_delivery.cli.doctor.finding import ProblemError, named
 from gpustack_delivery.cli.doctor.objects import DISK_PRESSURE, ClusterObjects
 from gpustack_delivery.cli.doctor.workloads import WORKER, labels_of
 from gpustack_delivery.cli.shell import command
 from gpustack_delivery.decisions.health import NODE_DOWN
 from gpustack_delivery.decisions.pods.volumes import used_model_volumes
 from gpustack_delivery.kube.objects import list_all
-from gpustack_delivery.vocabulary.resources import PODS
 
 _REMEDIES: Final = {
     NODE_DOWN: "bring it back; delete its Node only if the machine is gone for good. For details",
@@ -23,14 +23,14 @@ _REMEDIES: Final = {
 }
 
 
-def check_node_conditions(objects: ClusterObjects) -> Iterator[Problem | str]:
+def check_node_conditions(objects: ClusterObjects) -> Iterator[ProblemError | str]:
     """Yield problems for the nodes that deliver or use models and are down or short of disk."""
     found: dict[str, list[str]] = {}
     for name in sorted(objects.troubles.keys() & _used_nodes(objects)):
         found.setdefault(objects.troubles[name], []).append(name)
     for trouble, names in found.items():
         describe = command("kubectl describe node {}", names[0])
-        yield Problem(f"{named(names)}: {trouble}", _REMEDIES[trouble], describe)
+        yield ProblemError(f"{named(names)}: {trouble}", _REMEDIES[trouble], describe)
     if not found:
         yield "no node that delivers or uses models is down or short of disk"
 

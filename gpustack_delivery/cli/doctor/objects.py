@@ -6,22 +6,11 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
-from gpustack_delivery.cli.shell import Command, command
-from gpustack_delivery.decisions.health import (
-    CACHE_FAILED,
-    NO_PLUGIN,
-    NODE_DOWN,
-    NodeHealth,
-    judge_nodes,
-)
-from gpustack_delivery.errors import ApiFault, NotFound
-from gpustack_delivery.kube.objects import events_by_object, list_all
-from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.conditions import holds, read_conditions
-from gpustack_delivery.vocabulary.node_store import ModelEntry, NodeModelStore
-from gpustack_delivery.vocabulary.plugin_pods import PluginPod
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.conditions import holds, read_conditions
+from gpustack_delivery.api_types.node_store import ModelEntry, NodeModelStore
+from gpustack_delivery.api_types.plugin_pods import PluginPod
+from gpustack_delivery.api_types.resources import (
     CSI_NODES,
     EVENTS,
     MODEL_ARTIFACTS,
@@ -31,6 +20,17 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
     Resource,
 )
+from gpustack_delivery.cli.shell import Command, command
+from gpustack_delivery.decisions.health import (
+    CACHE_FAILED,
+    NO_PLUGIN,
+    NODE_DOWN,
+    NodeHealth,
+    judge_nodes,
+)
+from gpustack_delivery.errors import KubeError, NotFoundError
+from gpustack_delivery.kube.objects import events_by_object, list_all
+from gpustack_delivery.ports import Kube
 from gpustack_delivery.worker.informers import is_node_ready, lists_driver
 
 DISK_PRESSURE: Final = "the node has DiskPressure, so kubelet evicts Pods and admits few new ones"
@@ -76,7 +76,7 @@ def full_name(body: Json) -> str:
 class ClusterObjects:
     """Lists the cluster's objects for the checks, and caches each list.
 
-    A member raises `ApiFault` if a list that it needs cannot be read.
+    A member raises `KubeError` if a list that it needs cannot be read.
     """
 
     def __init__(self, kube: Kube) -> None:
@@ -93,7 +93,7 @@ class ClusterObjects:
         if (kind, labels) not in self._lists:
             try:
                 self._lists[kind, labels] = list(list_all(self.kube, kind, label_selector=labels))
-            except NotFound:
+            except NotFoundError:
                 self._lists[kind, labels] = []
         return self._lists[kind, labels]
 
@@ -107,7 +107,7 @@ class ClusterObjects:
     def ask_node(self, node: str) -> tuple[Command, ...]:
         """Return the command that runs doctor on a node, if a plugin's Pod is there."""
         ask = "kubectl exec -n {} {} -c main -- gpustack-delivery doctor"
-        with suppress(ApiFault):
+        with suppress(KubeError):
             pod = self._plugin_by_node.get(node)
             if pod:
                 return (command(ask, pod["metadata"]["namespace"], pod["metadata"]["name"]),)

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import Problem
+from gpustack_delivery.api_types.resources import VALIDATING_WEBHOOKS
+from gpustack_delivery.cli.doctor.finding import ProblemError
 from gpustack_delivery.cli.doctor.workloads import WORKER, labels_of
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import VALIDATING_WEBHOOKS
 
 _OPERATOR_LABELS: Final = (
     "app.kubernetes.io/part-of=gpustack-operator,app.kubernetes.io/component=operator"
@@ -29,13 +29,13 @@ def check_other_workers(kube: Kube) -> str:
     ours = _deployments(kube, labels_of(WORKER))
     theirs = _operator(kube)
     if ours and theirs:
-        raise Problem(
+        raise ProblemError(
             f"gpustack-operator ({theirs}) is installed beside {ours[0]}, "
             "and each worker refuses the other's status writes",
             f"remove one of them: {_PAGE}",
         )
     if len(ours) > 1:
-        raise Problem(
+        raise ProblemError(
             f"{' and '.join(ours)} are both workers, and each refuses the other's status writes",
             "keep the release that runs the model-manager, and give it the Settings that you need. "
             "Remove the other with `helm uninstall` alone: the other commands under `Removing` in "
@@ -53,7 +53,7 @@ def operator_and_ours(kube: Kube) -> tuple[bool, bool]:
     """
     try:
         return bool(_operator(kube)), bool(_deployments(kube, labels_of(WORKER)))
-    except ApiFault:  # `check_other_workers` reports it
+    except KubeError:  # `check_other_workers` reports it
         return False, True
 
 

@@ -12,7 +12,10 @@ from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import Notice, Problem, as_alternative, named
+from gpustack_delivery.api_types.node_store import ca_bundle_problem
+from gpustack_delivery.api_types.resources import CONFIG_MAPS, SECRETS, VALIDATING_WEBHOOKS, Json
+from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, as_alternative, named
 from gpustack_delivery.cli.doctor.installation import Installation
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.workloads import serves_public_api
@@ -35,12 +38,9 @@ from gpustack_delivery.decisions.settings import (
     SETTINGS,
     SIGNATURE_POLICY,
 )
-from gpustack_delivery.errors import ConfigurationFault, ResolutionReason
+from gpustack_delivery.errors import ConfigurationError, ResolutionReason
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.node_store import ca_bundle_problem
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, SECRETS, VALIDATING_WEBHOOKS, Json
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from gpustack_delivery.worker.settings import missing_namespaces
 
 _CORRECT_SEEDS: Final = "correct the chart's value worker.env"
@@ -54,7 +54,7 @@ _REACHING: Final = {
 
 def check_settings(
     installation: Installation, objects: ClusterObjects, worker: Json
-) -> Iterator[Problem | str]:
+) -> Iterator[ProblemError | str]:
     """Check the Settings for values that are invalid or have disappeared from their Secret."""
     kube = installation.kube
     namespace = worker["metadata"]["namespace"]
@@ -62,15 +62,15 @@ def check_settings(
     variables = _variables(kube, worker)
     try:
         settings.check_seeds(variables)
-    except ConfigurationFault as bad:
-        raise Problem(f"{bad}, so no new worker starts", _CORRECT_SEEDS) from None
+    except ConfigurationError as bad:
+        raise ProblemError(f"{bad}, so no new worker starts", _CORRECT_SEEDS) from None
     secret = next(secrets, None)
     stored = StoredSettings.from_wire(secret)
     copy = KeptSettings.from_wire(installation.find(VALIDATING_WEBHOOKS))
     now = in_force(stored, copy, variables)
     kept = now.kept
     values = now.values
-    problems: list[Problem | str] = [
+    problems: list[ProblemError | str] = [
         *_lost(objects, worker, now, variables, has_secret=secret is not None),
         *_invalid(secret, now, variables),
     ]
@@ -79,12 +79,12 @@ def check_settings(
     warning = missing_namespaces(kube, values[SIGNATURE_POLICY.name])
     if warning:
         remedy = "correct the Setting, unless those namespaces are yet to be created"
-        problems.append(Notice(f"{SIGNATURE_POLICY.name} {warning}", remedy))
+        problems.append(NoticeError(f"{SIGNATURE_POLICY.name} {warning}", remedy))
     saved = settings.effective(copy.values, variables)
     unsaved = [name for name, text in kept.values.items() if saved[name] != text]
     if unsaved and copy.exists:
         problems.append(
-            Notice(
+            NoticeError(
                 f"the worker's copy lacks {named(unsaved)}, which would be lost with the Secret",
                 "see the line `leader`, and the reason in",
                 command(
@@ -119,26 +119,30 @@ def _variables(kube: Kube, worker: Json) -> dict[str, str]:
 
 def _invalid(
     secret: Json | None, now: SettingsInForce, variables: Mapping[str, str]
-) -> Iterator[Problem]:
+) -> Iterator[ProblemError]:
     remedy = f"correct the Secret {SECRET_NAME}: docs/reference/settings.md lists them"
     keys = (secret or {}).get("data") or ()
     wrong = [f"there is no Setting {name}" for name in keys if name not in now.values]
     if wrong:
-        yield Problem(abbreviate(wrong, separator="; "), remedy)
+        yield ProblemError(abbreviate(wrong, separator="; "), remedy)
     for message in now.invalid.values():
-        yield Problem(message, remedy)
+        yield ProblemError(message, remedy)
     for name in sorted(now.implausible.keys() - now.kept.lost):
-        yield Notice(now.implausible[name], "correct the Setting, unless you intend this value")
+        yield NoticeError(
+            now.implausible[name], "correct the Setting, unless you intend this value"
+        )
     unknown = settings.unknown_seeds(variables)
     if unknown:
-        yield Problem(abbreviate(unknown, separator="; "), _CORRECT_SEEDS)
+        yield ProblemError(abbreviate(unknown, separator="; "), _CORRECT_SEEDS)
 
 
-def _unusable_ca_bundle(kube: Kube, namespace: str, values: Mapping[str, str]) -> Iterator[Problem]:
+def _unusable_ca_bundle(
+    kube: Kube, namespace: str, values: Mapping[str, str]
+) -> Iterator[ProblemError]:
     fault = _ca_problem(kube, namespace, values)
     if fault:
         name = values[CA_BUNDLE.name]
-        yield Problem(
+        yield ProblemError(
             f"{fault}, so nothing is resolved, downloaded or collected",
             f"correct the Setting {CA_BUNDLE.name}, or create it from your file ca.crt",
             command("kubectl create configmap {} -n {} --from-file=ca.crt", name, namespace),
@@ -159,7 +163,7 @@ def _lost(
     variables: Mapping[str, str],
     *,
     has_secret: bool,
-) -> Iterator[Problem]:
+) -> Iterator[ProblemError]:
     """Yield problems for Settings missing from the Secret, with commands to restore or reset them.
 
     No command is offered to store a value that may be wrong, because the administrator may have
@@ -188,7 +192,7 @@ def _lost(
         unproven.add(SIGNATURE_POLICY.name)
     sound = {name: lost[name] for name in sorted(lost.keys() - broken.keys() - unproven)}
     if sound:
-        yield Problem(
+        yield ProblemError(
             loss_message(sound),
             f"to end a Setting, run a command like {ends[min(sound)]} "
             "To store the values that are in force",
@@ -200,9 +204,9 @@ def _lost(
         advice = "if you need the Setting, store the right value. To end it instead"
         if name in broken:
             message = f"{loss_message([name])}; it may be a mistake: {broken[name]}"
-            yield Problem(message, advice, *_end_commands(worker, variables, name, create))
+            yield ProblemError(message, advice, *_end_commands(worker, variables, name, create))
         else:
-            yield Problem(loss_message([name]), f"{advice}, run {ends[name]}")
+            yield ProblemError(loss_message([name]), f"{advice}, run {ends[name]}")
 
 
 def _fails(objects: ClusterObjects, name: str) -> bool:

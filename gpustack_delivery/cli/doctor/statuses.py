@@ -9,8 +9,28 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import FINALIZER, RESOLVED
+from gpustack_delivery.api_types.conditions import (
+    FALSE,
+    TRUE,
+    UNKNOWN,
+    Condition,
+    read_conditions,
+)
+from gpustack_delivery.api_types.node_store import CAPACITY_LOW, READY, ModelState, NodeModelStore
+from gpustack_delivery.api_types.plugin_pods import PluginPod
+from gpustack_delivery.api_types.resources import (
+    MODEL_ARTIFACTS,
+    MODEL_PREFETCHES,
+    MODEL_STORE_BINDINGS,
+    MODEL_STORES,
+    NODE_MODEL_STORES,
+    Json,
+    Resource,
+)
+from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.disk import SLOW_BYTES_PER_SECOND, slow_disk
-from gpustack_delivery.cli.doctor.finding import Notice, Problem, named
+from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, named
 from gpustack_delivery.cli.doctor.objects import ClusterObjects, full_name, stored
 from gpustack_delivery.cli.doctor.workloads import RESTART_OUTDATED, restart_commands
 from gpustack_delivery.cli.shell import Command, command
@@ -29,26 +49,6 @@ from gpustack_delivery.decisions.node.reporting import (
 )
 from gpustack_delivery.decisions.prefetches.admission import remote_delivery_denials
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import FINALIZER, RESOLVED
-from gpustack_delivery.vocabulary.conditions import (
-    FALSE,
-    TRUE,
-    UNKNOWN,
-    Condition,
-    read_conditions,
-)
-from gpustack_delivery.vocabulary.node_store import CAPACITY_LOW, READY, ModelState, NodeModelStore
-from gpustack_delivery.vocabulary.plugin_pods import PluginPod
-from gpustack_delivery.vocabulary.resources import (
-    MODEL_ARTIFACTS,
-    MODEL_PREFETCHES,
-    MODEL_STORE_BINDINGS,
-    MODEL_STORES,
-    NODE_MODEL_STORES,
-    Json,
-    Resource,
-)
-from gpustack_delivery.vocabulary.wire import optional_time
 
 _BY_NODE: Final = command("gpustack-delivery models -A --by node")
 _GOOD_IF_TRUE: Final = frozenset({READY, RESOLVED, "Signed"})
@@ -64,10 +64,10 @@ _ALERT_SECONDS: Final = 5400.0
 """How long a failed download keeps its alert firing."""
 
 
-def check_nodes(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
+def check_nodes(objects: ClusterObjects, now: float) -> Iterator[ProblemError | str]:
     """Yield the nodes' problems: readiness, conditions, peer ports, failed downloads and disks."""
     if not objects.stores:
-        raise Problem(
+        raise ProblemError(
             "no node has a NodeModelStore",
             "check that a worker is the leader and that the CSI driver is registered",
             command("kubectl get csinodes"),
@@ -79,8 +79,8 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
             explained.setdefault(health.why, []).append(name)
         elif health.state is not NodeState.READY:
             unready.setdefault(health, []).append(name)
-    problems: list[Problem | str] = [
-        Problem(f"{named(names)}: {why}", "see the line `node conditions`")
+    problems: list[ProblemError | str] = [
+        ProblemError(f"{named(names)}: {why}", "see the line `node conditions`")
         for why, names in explained.items()
     ]
     problems += [_unready(objects, health, names) for health, names in unready.items()]
@@ -94,13 +94,13 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
     yield from problems or [f"{len(objects.stores)} ready"]
 
 
-def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> Problem:
+def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> ProblemError:
     message = f"{named(names)}: {health.why}"
     if health.outage and health.counts and health.state is not NodeState.NOT_READY:
         remedy = "the plugin may be restarting, so its models still count; look again in 3 minutes"
-        return Notice(message, remedy)
+        return NoticeError(message, remedy)
     if health.state is NodeState.PLUGIN_GONE:
-        return Problem(
+        return ProblemError(
             message,
             "check modelManager.nodeSelector, modelManager.tolerations and the plugin's Pod; only "
             "if such a node is to have no plugin",
@@ -108,14 +108,14 @@ def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> P
         )
     if health.why == PLUGIN_UNREADY:
         remedy = "if the plugin is running, it may be cut off from the API server; check the node"
-        return Problem(message, remedy, *objects.ask_node(names[0]))
+        return ProblemError(message, remedy, *objects.ask_node(names[0]))
     if health.state is NodeState.FULL:
         remedy = "remove models as `Full cache` in docs/troubleshooting.md says; to choose them"
-        return Problem(message, remedy, _BY_NODE)
-    return Problem(message, "correct that, or check the node", *objects.ask_node(names[0]))
+        return ProblemError(message, remedy, _BY_NODE)
+    return ProblemError(message, "correct that, or check the node", *objects.ask_node(names[0]))
 
 
-def _ahead_of_the_api_server(objects: ClusterObjects) -> Iterator[Problem]:
+def _ahead_of_the_api_server(objects: ClusterObjects) -> Iterator[ProblemError]:
     """Yield a problem if a NodeModelStore's observedGeneration is above its generation.
 
     That happens after etcd is restored from a backup.
@@ -127,7 +127,7 @@ def _ahead_of_the_api_server(objects: ClusterObjects) -> Iterator[Problem]:
     ]
     if names:
         message = f"{named(names)}: the plugin has a configuration that the API server lacks"
-        yield Problem(message, RESTART_OUTDATED, *restart_commands(objects))
+        yield ProblemError(message, RESTART_OUTDATED, *restart_commands(objects))
 
 
 def complaints(store: NodeModelStore) -> Iterator[str]:
@@ -137,17 +137,17 @@ def complaints(store: NodeModelStore) -> Iterator[str]:
             yield f"{condition.type}: {condition.message or condition.reason}"
 
 
-def _other_conditions(objects: ClusterObjects) -> Iterator[Problem]:
+def _other_conditions(objects: ClusterObjects) -> Iterator[ProblemError]:
     found: dict[str, list[str]] = {}
     for name, store in objects.stores.items():
         for why in complaints(store):
             found.setdefault(why, []).append(name)
     for why, names in found.items():
         remedy = "act on that, or check the node"
-        yield Problem(f"{named(names)}: {why}", remedy, *objects.ask_node(names[0]))
+        yield ProblemError(f"{named(names)}: {why}", remedy, *objects.ask_node(names[0]))
 
 
-def _closed_ports(objects: ClusterObjects) -> Iterator[Problem]:
+def _closed_ports(objects: ClusterObjects) -> Iterator[ProblemError]:
     """Yield the peer ports that nodes report as closed, if the plugins at both ends are ready."""
     ready = {pod.peer_address: pod for pod in objects.plugins if pod.ready}
     reporting = {pod.node for pod in ready.values()}
@@ -162,12 +162,12 @@ def _closed_ports(objects: ClusterObjects) -> Iterator[Problem]:
         yield closed_peer_port(named(nodes), peers, *objects.ask_node(nodes[0]))
 
 
-def closed_peer_port(who: str, peers: Collection[PluginPod], *commands: Command) -> Problem:
+def closed_peer_port(who: str, peers: Collection[PluginPod], *commands: Command) -> ProblemError:
     """Return the problem of nodes that cannot connect to some peers."""
     port = min(pod.peer_port for pod in peers)
     names = sorted(pod.node for pod in peers)
     to_test = "; to test the port" if commands else ""
-    return Problem(
+    return ProblemError(
         f"{who} cannot connect to the peer port {port} of {named(names)}, so models that are "
         "there are downloaded again",
         f"allow TCP port {port} between the plugins' Pods in firewalls, NetworkPolicies and a "
@@ -177,7 +177,7 @@ def closed_peer_port(who: str, peers: Collection[PluginPod], *commands: Command)
     )
 
 
-def _failed_downloads(objects: ClusterObjects, now: float) -> Iterator[Notice]:
+def _failed_downloads(objects: ClusterObjects, now: float) -> Iterator[NoticeError]:
     """Yield a warning for each reason for which downloads have recently failed.
 
     If a Pod is waiting for such a download, `check_pods` reports that Pod too.
@@ -193,14 +193,14 @@ def _failed_downloads(objects: ClusterObjects, now: float) -> Iterator[Notice]:
                 found.setdefault(model.reason + why, {})[name] = None
     for reason, nodes in found.items():
         remedy = "look the reason up in docs/troubleshooting.md"
-        yield Notice(
+        yield NoticeError(
             f"downloads failed on {named(list(nodes))} with {reason}",
             f"{LARGER_DISK if NEVER_FITS in reason else remedy}; each model's message is in",
             command("kubectl describe {} {}", stored(NODE_MODEL_STORES), next(iter(nodes))),
         )
 
 
-def _overloaded_disks(objects: ClusterObjects) -> Iterator[Notice]:
+def _overloaded_disks(objects: ClusterObjects) -> Iterator[NoticeError]:
     capacities = {name: store.status.capacity for name, store in objects.stores.items()}
     rates = {name: one.limiting_bytes_per_second for name, one in capacities.items()}
     slow = {name: rate for name, rate in rates.items() if 0 < rate < SLOW_BYTES_PER_SECOND}
@@ -210,18 +210,18 @@ def _overloaded_disks(objects: ClusterObjects) -> Iterator[Notice]:
         yield slow_disk(what, *objects.ask_node(next(iter(slow))))
     churning = [name for name, one in capacities.items() if one.churned_bytes]
     if churning:
-        yield Notice(
+        yield NoticeError(
             f"{named(churning)} collected more than twice the disk's size within a day",
             "pin the important models, enlarge the disk, or keep each model to fewer nodes",
             _BY_NODE,
         )
 
 
-def _foreign_trees(objects: ClusterObjects) -> Iterator[Notice]:
+def _foreign_trees(objects: ClusterObjects) -> Iterator[NoticeError]:
     found = {name: reported_foreign_trees(store.status) for name, store in objects.stores.items()}
     nodes = [name for name, trees in found.items() if trees]
     if nodes:
-        yield Notice(
+        yield NoticeError(
             "trees of an unknown kind take up space on "
             + named([f"{name} ({found[name]})" for name in nodes]),
             "keep them if you will return to the plugin that made them; otherwise ask each node",
@@ -241,48 +241,48 @@ def check_hubs(objects: ClusterObjects) -> str:
     }
     if errors:
         unreachable = [f"{name}: {message}" for name, message in errors.items()]
-        raise Problem(
+        raise ProblemError(
             f"the worker cannot reach the source of {abbreviate(unreachable, separator='; ')}",
             "act on the cause that is named, or see `SourceUnavailable` in docs/troubleshooting.md",
         )
     return "no request of the worker is known to fail"
 
 
-def check_artifacts(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
+def check_artifacts(objects: ClusterObjects, now: float) -> Iterator[ProblemError | str]:
     """Yield the artifacts that no hub or node can deliver, and those with unhealthy conditions."""
     stranded = ["/".join(key) for key, one in objects.artifacts.items() if is_stranded(one.status)]
-    problems: list[Problem | str] = []
+    problems: list[ProblemError | str] = []
     if stranded:
         message = f"{named(stranded)}: only the expectedDigest is known, and no node has the model"
         remedy = "restore access to the hub, or bring the model with `gpustack-delivery import`"
-        problems.append(Problem(message, remedy))
+        problems.append(ProblemError(message, remedy))
     others = [one for one in objects.all(MODEL_ARTIFACTS) if full_name(one) not in stranded]
     problems += _unhealthy(objects, MODEL_ARTIFACTS, others, now)
     yield from problems or [f"{len(objects.artifacts)}, and none has failed"]
 
 
-def check_prefetches(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
+def check_prefetches(objects: ClusterObjects, now: float) -> Iterator[ProblemError | str]:
     """Yield the pools, bindings and prefetches that will not get ready by themselves."""
-    problems: list[Problem | str] = []
+    problems: list[ProblemError | str] = []
     for kind in (MODEL_STORES, MODEL_STORE_BINDINGS, MODEL_PREFETCHES):
         problems += _unhealthy(objects, kind, objects.all(kind), now)
         problems += _ignored_fields(kind, objects.all(kind))
     yield from problems or ["none is stuck"]
 
 
-def _ignored_fields(kind: Resource, items: Iterable[Json]) -> Iterator[Notice]:
+def _ignored_fields(kind: Resource, items: Iterable[Json]) -> Iterator[NoticeError]:
     """Warn of unsupported remote-delivery fields in objects that gpustack-operator has stored."""
     found: dict[str, list[str]] = {}
     for item in items:
         for denial in remote_delivery_denials(item.get("spec") or {}):
             found.setdefault(denial.message, []).append(full_name(item))
     for why, names in found.items():
-        yield Notice(f"{kind.kind} {named(names)}: {why}", "see docs/gpustack-operator.md")
+        yield NoticeError(f"{kind.kind} {named(names)}: {why}", "see docs/gpustack-operator.md")
 
 
 def _unhealthy(
     objects: ClusterObjects, kind: Resource, items: Iterable[Json], now: float
-) -> Iterator[Problem]:
+) -> Iterator[ProblemError]:
     """Yield the objects that have no status, an unhealthy condition, or a stuck deletion.
 
     Objects with the same reason and message share one finding.
@@ -302,9 +302,9 @@ def _unhealthy(
             groups.setdefault(why, []).append(item)
     if forgotten:
         message = f"{kind.kind} {named(forgotten)}: still without a status after several minutes"
-        yield Problem(message, "see the lines `leader` and `controllers`")
+        yield ProblemError(message, "see the lines `leader` and `controllers`")
     for why, group in groups.items():
-        yield Notice(
+        yield NoticeError(
             f"{kind.kind} {named(list(map(full_name, group)))}: {why}",
             "look the reason up in docs/troubleshooting.md; for details",
             _describe(kind, group[0]),
@@ -325,7 +325,7 @@ def _complaints(conditions: Iterable[Condition], now: float) -> Iterator[str]:
             yield _words(one)
 
 
-def _being_deleted(objects: ClusterObjects, kind: Resource, now: float) -> Iterator[Notice]:
+def _being_deleted(objects: ClusterObjects, kind: Resource, now: float) -> Iterator[NoticeError]:
     groups: dict[tuple[str, ...], list[Json]] = {}
     for item in objects.all(kind):
         since = optional_time(item["metadata"].get("deletionTimestamp"))
@@ -341,7 +341,7 @@ def _being_deleted(objects: ClusterObjects, kind: Resource, now: float) -> Itera
             )
         names = named(list(map(full_name, group)))
         message = f"{kind.kind} {names}: being deleted, and held by {', '.join(finalizers)}"
-        yield Notice(message, f"{remedy}; for more", _describe(kind, group[0]))
+        yield NoticeError(message, f"{remedy}; for more", _describe(kind, group[0]))
 
 
 def _describe(kind: Resource, item: Json) -> Command:

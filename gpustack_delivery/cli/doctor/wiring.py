@@ -7,13 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from gpustack_delivery.cli.doctor.finding import Problem
-from gpustack_delivery.cli.doctor.installation import Installation
-from gpustack_delivery.cli.doctor.workloads import MODEL_MANAGER, WORKER
-from gpustack_delivery.cli.shell import command
-from gpustack_delivery.kube.objects import get_or_none
-from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     CONFIG_MAPS,
     CSI_DRIVERS,
     CSI_NODES,
@@ -27,7 +21,13 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
     Resource,
 )
-from gpustack_delivery.vocabulary.wire import optional_time
+from gpustack_delivery.api_types.wire import optional_time
+from gpustack_delivery.cli.doctor.finding import ProblemError
+from gpustack_delivery.cli.doctor.installation import Installation
+from gpustack_delivery.cli.doctor.workloads import MODEL_MANAGER, WORKER
+from gpustack_delivery.cli.shell import command
+from gpustack_delivery.kube.objects import get_or_none
+from gpustack_delivery.ports import Kube
 
 # A sample of each ServiceAccount's permissions: verb, resource, subresource, and whether it applies
 # only in the release namespace. The chart grants all of these, whatever its values are.
@@ -130,7 +130,7 @@ def check_leader(kube: Kube, deployment: Json, now: float) -> str:
     spec = lease.get("spec") or {}
     ends = (optional_time(spec.get("renewTime")) or 0.0) + spec.get("leaseDurationSeconds", 0)
     if not spec.get("holderIdentity") or now > ends + _MAX_SKEW_SECONDS:
-        raise Problem(
+        raise ProblemError(
             "no worker leads, so nothing is resolved, configured or prefetched",
             "see the line `worker`, or else its log",
             command(

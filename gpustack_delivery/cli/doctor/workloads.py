@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from gpustack_delivery.cli.doctor.finding import Problem
+from gpustack_delivery.api_types.resources import EVENTS, PODS, Json, Resource
+from gpustack_delivery.cli.doctor.finding import ProblemError
 from gpustack_delivery.cli.doctor.installation import Installation
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.shell import Command, command
 from gpustack_delivery.kube.objects import last_message, list_all
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import EVENTS, PODS, Json, Resource
 
 WORKER: Final = Resource("apps", "v1", "deployments", "Deployment")
 MODEL_MANAGER: Final = Resource("apps", "v1", "daemonsets", "DaemonSet")
@@ -63,13 +63,13 @@ def check_workload(installation: Installation, objects: ClusterObjects, kind: Re
         message = f"{len(unready)} of {len(pods)} Pods are not ready, such as {name} on {node}"
         trouble = objects.troubles.get(node)
         if trouble:
-            raise Problem(f"{message}: {trouble}", "see the line `node conditions`")
+            raise ProblemError(f"{message}: {trouble}", "see the line `node conditions`")
         about = f"involvedObject.uid={pod['metadata']['uid']},type=Warning"
         warning = last_message(list_all(kube, EVENTS, namespace, field_selector=about))
         why = _not_ready(pod)
         if why and warning and warning not in why:
             why += f"; its last warning: {warning}"
-        raise Problem(
+        raise ProblemError(
             f"{message}: {why}",
             "correct that cause; for details",
             command("kubectl describe pod -n {} {}", namespace, name),
@@ -80,7 +80,7 @@ def check_workload(installation: Installation, objects: ClusterObjects, kind: Re
     return f"{len(pods)} Pods are ready"
 
 
-def unreachable_worker(installation: Installation, failure: str, port_name: str) -> Problem:
+def unreachable_worker(installation: Installation, failure: str, port_name: str) -> ProblemError:
     """Return the problem of a worker that the control plane cannot reach.
 
     Args:
@@ -98,7 +98,7 @@ def unreachable_worker(installation: Installation, failure: str, port_name: str)
         )
     else:
         remedy = _how_to_open(worker["spec"]["template"]["spec"], port_name)
-    return Problem(failure, remedy)
+    return ProblemError(failure, remedy)
 
 
 def _how_to_open(pod_spec: Json, port_name: str) -> str:
@@ -125,13 +125,13 @@ def _how_to_open(pod_spec: Json, port_name: str) -> str:
     return remedy
 
 
-def _absent(installation: Installation, kind: Resource) -> Problem:
+def _absent(installation: Installation, kind: Resource) -> ProblemError:
     message = f"its {kind.kind} does not exist"
     record = installation.record
     if record and any(one["kind"] == kind.kind for one in record.objects):
         return installation.lost(message)
     value = "worker" if kind == WORKER else "modelManager"
-    return Problem(message, f"upgrade or sync the release, with {value}.enabled=true")
+    return ProblemError(message, f"upgrade or sync the release, with {value}.enabled=true")
 
 
 def _pods(pods: Iterable[Json], namespace: str) -> list[Json]:
@@ -157,8 +157,8 @@ def _check_counts(kube: Kube, workloads: list[Json], kind: Resource, pods: list[
         name, namespace = workloads[0]["metadata"]["name"], workloads[0]["metadata"]["namespace"]
         scale = command("kubectl scale deployment -n {} {} --replicas=2", namespace, name)
         remedy = "set the chart's value worker.replicas; until then"
-        raise Problem("it has no replicas", remedy, scale)
-    raise Problem("it selects no node", "correct the chart's value modelManager.nodeSelector")
+        raise ProblemError("it has no replicas", remedy, scale)
+    raise ProblemError("it selects no node", "correct the chart's value modelManager.nodeSelector")
 
 
 def _pool(pod: Json) -> str | None:
@@ -177,7 +177,7 @@ def _desired_count(workload: Json) -> int:
     return int(status.get("desiredNumberScheduled", workload["spec"].get("replicas", 0)))
 
 
-def _missing(kube: Kube, workload: Json, count: int) -> Problem:
+def _missing(kube: Kube, workload: Json, count: int) -> ProblemError:
     """Return the problem of a workload's missing Pods, with the reason from FailedCreate Events."""
     name = workload["metadata"]["name"]
     namespace = workload["metadata"]["namespace"]
@@ -196,7 +196,7 @@ def _missing(kube: Kube, workload: Json, count: int) -> Problem:
         grant = "oc adm policy add-scc-to-user privileged -z {} -n {}"
         commands.append(command(grant, account, namespace))
     remedy = "admit them" if commands else "see `Platform requirements` in docs/installing.md"
-    return Problem(f"{count} Pods are missing: {message}", remedy, *commands)
+    return ProblemError(f"{count} Pods are missing: {message}", remedy, *commands)
 
 
 def _not_ready(pod: Json) -> str | None:

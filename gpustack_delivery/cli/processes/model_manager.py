@@ -6,12 +6,12 @@ import argparse
 import importlib
 import os
 
+from gpustack_delivery.api_types.plugin_pods import SECURE_PORT
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir, operator_namespace
 from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.peers.options import AUTHENTICATIONS, TOKEN_FILE
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import absolute_path, add_log_argument, whole_number
-from gpustack_delivery.vocabulary.plugin_pods import SECURE_PORT
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

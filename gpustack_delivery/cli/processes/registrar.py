@@ -6,7 +6,7 @@ import argparse
 import threading
 from pathlib import Path
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.host.shutdown import shutdown_signals
 from gpustack_delivery.node.csi.registrar import Registrar
 from gpustack_delivery.terminal import start_log
@@ -38,7 +38,7 @@ def run(args: argparse.Namespace) -> int:
         ("--registration-path", path),
     ):
         if not given.is_absolute():
-            raise ConfigurationFault(f"{flag} must be an absolute path: {str(given)!r}")
+            raise ConfigurationError(f"{flag} must be an absolute path: {str(given)!r}")
     start_log("info")
     registrar = Registrar(address, registry, path)
     with shutdown_signals() as shutdown:

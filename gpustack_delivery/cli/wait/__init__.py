@@ -12,16 +12,16 @@ from contextlib import closing
 from math import inf
 from typing import Final
 
+from gpustack_delivery.api_types.duration import parse_duration
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.wait.display import open_display
 from gpustack_delivery.cli.wait.observing import KINDS, Observation, Poller, Target
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.readiness import Stage
-from gpustack_delivery.errors import ConfigurationFault, DeliveryError
+from gpustack_delivery.errors import ConfigurationError, DeliveryError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import non_empty, whole_number
-from gpustack_delivery.vocabulary.duration import parse_duration
 from gpustack_delivery.waiting import ClockEvent
 
 EXAMPLES: Final = """\
@@ -48,7 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Return 0 once all objects are ready; raise on a timeout, or if one never will be ready."""
     if not args.targets and not args.selector:
-        raise ConfigurationFault("name what to wait for, such as pod/NAME, or give --selector")
+        raise ConfigurationError("name what to wait for, such as pod/NAME, or give --selector")
     clock = clock or SystemClock()
     deadline = clock.monotonic() + args.timeout
     kube, namespace = open_cluster(args)

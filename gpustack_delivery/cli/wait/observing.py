@@ -13,6 +13,16 @@ from functools import cache, partial
 from itertools import chain
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.prefetch import ModelPrefetch
+from gpustack_delivery.api_types.resources import (
+    EVENTS,
+    MODEL_ARTIFACTS,
+    MODEL_PREFETCHES,
+    PODS,
+    Json,
+    Resource,
+)
 from gpustack_delivery.cli.other_volumes import OtherVolumes
 from gpustack_delivery.decisions.pods.missing_paths import first_missing_path
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
@@ -31,7 +41,7 @@ from gpustack_delivery.decisions.readiness import (
     of_prefetch,
     refusal,
 )
-from gpustack_delivery.errors import ApiFault, Forbidden, Unreachable
+from gpustack_delivery.errors import ForbiddenError, KubeError, UnreachableError
 from gpustack_delivery.kube.objects import (
     event_time,
     events_by_object,
@@ -42,16 +52,6 @@ from gpustack_delivery.kube.objects import (
 )
 from gpustack_delivery.kube.responses import decode
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
-from gpustack_delivery.vocabulary.resources import (
-    EVENTS,
-    MODEL_ARTIFACTS,
-    MODEL_PREFETCHES,
-    PODS,
-    Json,
-    Resource,
-)
 
 KINDS: Final = {
     **dict.fromkeys(("artifact", "modelartifact", "mart"), MODEL_ARTIFACTS),
@@ -113,7 +113,7 @@ class Poller:
         """Return each object's state. After the first poll, an API outage counts as waiting.
 
         Raises:
-            ApiFault: the first poll failed, or a request is refused.
+            KubeError: the first poll failed, or a request is refused.
         """
         self._artifact.cache_clear()
         self._progress.cache_clear()
@@ -121,10 +121,10 @@ class Poller:
         self._others.forget_claims()
         try:
             self._last = [*map(self._named, self._targets), *self._selected()]
-        except ApiFault as fault:
-            passing = isinstance(fault, Unreachable) or fault.code == 429 or fault.code >= 500
+        except KubeError as fault:
+            passing = isinstance(fault, UnreachableError) or fault.code == 429 or fault.code >= 500
             if not (self._last and passing):
-                raise ApiFault(fault.detail or str(fault)) from None
+                raise KubeError(fault.detail or str(fault)) from None
             return [replace(one, stage=Stage.WAITING, text=str(fault)) for one in self._last]
         return self._last
 
@@ -144,7 +144,7 @@ class Poller:
         prefetch = ModelPrefetch.from_wire(body)
         state = of_prefetch(prefetch)
         artifact = prefetch.spec.artifact_name
-        with suppress(Forbidden):
+        with suppress(ForbiddenError):
             if state.stage is Stage.WAITING:
                 state = self._unresolved(artifact) or state
         return self._measured(name, state, [artifact])
@@ -170,7 +170,7 @@ class Poller:
     def _refused_creation(self) -> str | None:
         """Return why a workload that matches the selector could not create a Pod, or None."""
         listed = partial(list_all, self._kube, namespace=self._namespace)
-        with suppress(Forbidden):
+        with suppress(ForbiddenError):
             events = list(listed(EVENTS, field_selector="reason=FailedCreate"))
             kinds = {event["involvedObject"].get("kind") for event in events}
             owners = (
@@ -201,7 +201,7 @@ class Poller:
             return Observation(name, stage, f"{unmountable.why}; {unmountable.remedy}")
         volumes = list(used_model_volumes(pod))
         matching: list[ModelArtifact | None] = []
-        with suppress(Forbidden):
+        with suppress(ForbiddenError):
             obstacle = next(filter(None, map(self._obstacle, volumes)), None)
             if obstacle:
                 return Observation(name, obstacle.stage, obstacle.text)
@@ -249,7 +249,7 @@ class Poller:
 
     def _read_warnings(self, about: str) -> dict[str, list[Json]]:
         about += ",type=Warning,reason!=FailedScheduling"
-        with suppress(Forbidden):
+        with suppress(ForbiddenError):
             events = list_all(self._kube, EVENTS, self._namespace, field_selector=about)
             return events_by_object(events)
         return {}
@@ -276,13 +276,13 @@ class Poller:
         come from the artifact's status, which is coarser.
         """
         path = replace(MODEL_ARTIFACTS, version="v1").path(self._namespace, name, "progress")
-        with suppress(ApiFault):
+        with suppress(KubeError):
             body = decode(self._kube.get_raw(path, timeout_seconds=_PROGRESS_SECONDS)) or {}
             nodes = body.get("downloading", 0)
             if nodes:
                 return (body["downloadingBytes"] // nodes, body["sizeBytes"])
             return (0, 0)
-        with suppress(Forbidden):
+        with suppress(ForbiddenError):
             artifact = self._artifact(name)
             if artifact and artifact.status.resolved and artifact.status.nodes.downloading:
                 size = artifact.status.resolved.size_bytes

@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
-from gpustack_delivery.vocabulary.artifact import (
+from gpustack_delivery.api_types.artifact import (
     DEGRADED,
     HUB_UNREACHABLE,
     RESOLVED,
     ArtifactStatus,
     Resolved,
 )
-from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, UNKNOWN, Condition, assign, find
+from gpustack_delivery.api_types.conditions import FALSE, TRUE, UNKNOWN, Condition, assign, find
+from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
 
 HUB_REACHABLE_NOTE: Final = "; the hub is reachable, so expectedDigest is not used as a fallback"
 _HUB_ANSWERS: Final = Condition(HUB_UNREACHABLE, FALSE, "Answered", HUB_REACHABLE_NOTE[2:])

@@ -15,6 +15,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import DEGRADED, ArtifactStatus, ModelArtifact
+from gpustack_delivery.api_types.conditions import FALSE, TRUE, find, holds
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.artifacts import fallback, resolution
 from gpustack_delivery.decisions.artifacts.artifact_conditions import with_degraded
@@ -24,10 +28,6 @@ from gpustack_delivery.decisions.artifacts.retry_delays import (
     refusal_delay,
     retry_delay,
 )
-from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus, ModelArtifact
-from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, find, holds
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.wire import format_time
 
 # The Degraded reasons after a failed trial. Only the first leads to a revocation.
 REFUSED_AFTER_CHANGE: Final = "RefusedAfterChange"

@@ -10,10 +10,10 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import Omission
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.file_kinds import ARCHIVE_ENDINGS
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import Omission
 
 _SHOWN: Final = 5
 _LEFTOVER: Final = re.compile(

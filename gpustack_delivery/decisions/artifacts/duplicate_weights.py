@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import Patterns, pattern_for
 from gpustack_delivery.decisions.artifacts.missing_shards import (
     SHARD,
     describe_missing_shards,
@@ -22,8 +24,6 @@ from gpustack_delivery.decisions.artifacts.missing_shards import (
 from gpustack_delivery.decisions.artifacts.needed_files import MISTRAL_TOKENIZER, PROJECTOR
 from gpustack_delivery.decisions.messages import quoted
 from gpustack_delivery.decisions.node.reporting import format_size
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import Patterns, pattern_for
 
 _MAX_FILES: Final = 10_000  # comparing more would take the worker seconds
 _MIN_SAVED_BYTES: Final = 1 << 20

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from gpustack_delivery.vocabulary.artifact import CREDENTIAL_EXPIRING, ArtifactStatus
-from gpustack_delivery.vocabulary.conditions import TRUE, Condition, assign
-from gpustack_delivery.vocabulary.wire import format_time
+from gpustack_delivery.api_types.artifact import CREDENTIAL_EXPIRING, ArtifactStatus
+from gpustack_delivery.api_types.conditions import TRUE, Condition, assign
+from gpustack_delivery.api_types.wire import format_time
 
 _MIN_NOTICE_SECONDS: Final = 300.0
 _MAX_NOTICE_SECONDS: Final = 7 * 86400.0

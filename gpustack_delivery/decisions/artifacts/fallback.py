@@ -10,16 +10,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from gpustack_delivery.decisions.artifacts.artifact_conditions import with_degraded
-from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import (
+from gpustack_delivery.api_types.artifact import (
     DEGRADED,
     HUB_UNREACHABLE,
     ArtifactStatus,
     DigestSource,
     NodeCounts,
 )
-from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition, holds
+from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, holds
+from gpustack_delivery.decisions.artifacts.artifact_conditions import with_degraded
+from gpustack_delivery.errors import ResolutionReason
 
 QUIET_SECONDS: Final = 120.0
 """The shortest pause between requests while no node reports a failed download."""

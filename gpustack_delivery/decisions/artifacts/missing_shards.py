@@ -12,10 +12,10 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence, Set
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.decisions.messages import abbreviate, quoted
 from gpustack_delivery.errors import DeliveryError
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import Patterns
 
 SHARD: Final = re.compile(
     r"(?P<stem>.*)[-_](?P<number>\d{1,6})-of-(?P<total>\d{1,6})\.(?P<format>\w+)"

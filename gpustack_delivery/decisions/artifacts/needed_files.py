@@ -12,10 +12,10 @@ import re
 from collections.abc import Iterable, Iterator, Sequence, Set
 from typing import Final
 
+from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.decisions.artifacts.missing_shards import SHARD, guess_missing_shards
 from gpustack_delivery.decisions.artifacts.unused_patterns import describe_unused
 from gpustack_delivery.decisions.messages import abbreviate, quoted
-from gpustack_delivery.vocabulary.patterns import Patterns
 
 _MAX_REPORTED: Final = 10
 # GGUF is left out, because a GGUF file contains its own configuration, tokenizer and template.

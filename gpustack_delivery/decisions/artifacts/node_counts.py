@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from gpustack_delivery.vocabulary.artifact import NodeCounts
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
+from gpustack_delivery.api_types.artifact import NodeCounts
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState
 
 # The mean progress is rounded down to a multiple of this (AR-RES-07).
 STEP_PERCENT: Final = 5

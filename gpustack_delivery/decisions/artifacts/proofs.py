@@ -15,8 +15,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from gpustack_delivery.vocabulary.artifact import ArtifactStatus
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
+from gpustack_delivery.api_types.artifact import ArtifactStatus
+from gpustack_delivery.api_types.manifest import ManifestEntry
 
 ALWAYS_READ: Final = 8
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import DEGRADED, RESOLVED, ArtifactStatus
+from gpustack_delivery.api_types.conditions import find
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
-from gpustack_delivery.vocabulary.artifact import DEGRADED, RESOLVED, ArtifactStatus
-from gpustack_delivery.vocabulary.conditions import find
 
 # The shortest delay, which is also that after a hub's outage (AR-HF-02, AR-REV-03).
 UNAVAILABLE_SECONDS: Final = 60.0

@@ -14,6 +14,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from gpustack_delivery.api_types.artifact import (
+    SIGNED,
+    ArtifactStatus,
+    ModelArtifact,
+    signed_condition,
+)
+from gpustack_delivery.api_types.conditions import assign, holds
+from gpustack_delivery.api_types.sources import HubSource
 from gpustack_delivery.decisions.artifacts.artifact_conditions import with_revocation
 from gpustack_delivery.decisions.artifacts.outcomes import Outcome, ResolvedRevision, StepFailure
 from gpustack_delivery.decisions.artifacts.resolution import (
@@ -25,14 +33,6 @@ from gpustack_delivery.decisions.artifacts.retry_delays import REFUSED_SECONDS, 
 from gpustack_delivery.decisions.settings import SIGNATURE_POLICY
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.signatures.policy import SignatureRequirement, TrustedSigner
-from gpustack_delivery.vocabulary.artifact import (
-    SIGNED,
-    ArtifactStatus,
-    ModelArtifact,
-    signed_condition,
-)
-from gpustack_delivery.vocabulary.conditions import assign, holds
-from gpustack_delivery.vocabulary.sources import HubSource
 
 
 def is_met(requirement: SignatureRequirement | None, status: ArtifactStatus) -> bool:

@@ -13,8 +13,8 @@ from itertools import islice
 from typing import Final
 from unicodedata import normalize
 
+from gpustack_delivery.api_types.patterns import Patterns, matches
 from gpustack_delivery.decisions.messages import quoted
-from gpustack_delivery.vocabulary.patterns import Patterns, matches
 
 _MAX_REPORTED: Final = 8
 _MAX_PATHS: Final = 2_000  # suggestions are tested against this many paths

@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.audience import EVERYONE, UNRECORDED, Audience, Scope
+from gpustack_delivery.api_types.sources import HubSource
 from gpustack_delivery.decisions.authorization import MountGrant
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.audience import EVERYONE, UNRECORDED, Audience, Scope
-from gpustack_delivery.vocabulary.sources import HubSource
 
 # `is_access_refusal` looks for this part, which plugins of earlier releases also send.
 REFUSAL_REMEDY: Final = (

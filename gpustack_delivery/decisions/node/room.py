@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from math import ceil
 from typing import Final
 
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions.node.capacity import DiskUsage
 from gpustack_delivery.decisions.node.reporting import (
     NEVER_FITS,
@@ -17,7 +18,6 @@ from gpustack_delivery.decisions.node.reporting import (
     format_size,
     other_data_note,
 )
-from gpustack_delivery.vocabulary.wire import format_time
 
 _IN_THE_POD: Final = "in the node's plugin Pod"
 

@@ -10,6 +10,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.resources import DRIVER_NAME, Json
+from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.wire import present
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.authorization import HUB_CACHE
 from gpustack_delivery.decisions.pods.volumes import (
@@ -17,10 +21,6 @@ from gpustack_delivery.decisions.pods.volumes import (
     ATTRIBUTE_NAME,
     VolumeAttributes,
 )
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
-from gpustack_delivery.vocabulary.sources import HubSource
-from gpustack_delivery.vocabulary.wire import present
 
 PREFIXES: Final = {"model-artifact.": "", "model-artifact-hf.": HUB_CACHE}
 """The volume layout that each prefix of a claim name selects. The chart's webhook matches them."""

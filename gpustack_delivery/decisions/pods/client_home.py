@@ -14,8 +14,8 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import DRIVER_NAME
 
 AT_HOME_LABEL: Final = "worker.gpustack.ai/mounted-at-hf-home"
 # The API server may cut a warning after 256 characters.

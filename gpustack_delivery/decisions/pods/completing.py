@@ -15,19 +15,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gpustack_delivery.decisions.addresses import object_name_problem
-from gpustack_delivery.decisions.admission import Denial
-from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME, read_attributes
-from gpustack_delivery.vocabulary.artifact import (
+from gpustack_delivery.api_types.artifact import (
     ATTRIBUTE_ARTIFACT,
     ATTRIBUTE_DIGEST,
     ATTRIBUTE_UID,
     RESOLVED,
     ModelArtifact,
 )
-from gpustack_delivery.vocabulary.conditions import find
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
-from gpustack_delivery.vocabulary.sources import HubSource
+from gpustack_delivery.api_types.conditions import find
+from gpustack_delivery.api_types.resources import DRIVER_NAME, Json
+from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.decisions.addresses import object_name_problem
+from gpustack_delivery.decisions.admission import Denial
+from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME, read_attributes
 
 _SECRET_REF: Final = "nodePublishSecretRef"  # noqa: S105 - a field's name
 

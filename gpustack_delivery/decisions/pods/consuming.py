@@ -15,13 +15,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import ClaimSource, ImageSource, ModelArtifact
+from gpustack_delivery.api_types.metadata import Metadata, OwnerReference
+from gpustack_delivery.api_types.resources import PODS, Json, Resource
+from gpustack_delivery.api_types.sources import HubSource
 from gpustack_delivery.decisions.pods.preference import PREFERRED, prefer
 from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
 from gpustack_delivery.decisions.pods.rendering import volume
-from gpustack_delivery.vocabulary.artifact import ClaimSource, ImageSource, ModelArtifact
-from gpustack_delivery.vocabulary.metadata import Metadata, OwnerReference
-from gpustack_delivery.vocabulary.resources import PODS, Json, Resource
-from gpustack_delivery.vocabulary.sources import HubSource
 
 CONSUMER_LABEL: Final = "worker.gpustack.ai/consumer"
 _PARTS: Final[tuple[tuple[str, type], ...]] = (

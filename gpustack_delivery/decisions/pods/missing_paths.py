@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.decisions.pods.volumes import model_volume_names
-from gpustack_delivery.vocabulary.resources import Json
 
 NEVER_RAN: Final = frozenset({"StartError", "ContainerCannotRun"})  # containerd's, and Docker's
 _NO_SUB_PATH: Final = re.compile(r'failed to create subPath directory for volumeMount "([^"]+)"')

@@ -12,14 +12,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
+from gpustack_delivery.api_types.metadata import Metadata, OwnerReference
+from gpustack_delivery.api_types.resources import PODS, Json
+from gpustack_delivery.api_types.wire import present
 from gpustack_delivery.decisions.pods.volumes import (
     VolumeAttributes,
     used_model_volumes,
     volumes_are_mounted,
 )
-from gpustack_delivery.vocabulary.metadata import Metadata, OwnerReference
-from gpustack_delivery.vocabulary.resources import PODS, Json
-from gpustack_delivery.vocabulary.wire import present
 
 PULL_EARLY_LABEL: Final = "worker.gpustack.ai/pull-early"
 """With the value `true`, a Pod asks to have its images pulled while its model downloads."""

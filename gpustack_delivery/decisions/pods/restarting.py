@@ -12,6 +12,18 @@ from enum import StrEnum
 from functools import cached_property
 from typing import NamedTuple, Self
 
+from gpustack_delivery.api_types.artifact import (
+    DEGRADED,
+    ArtifactStatus,
+    ClaimSource,
+    ModelArtifact,
+)
+from gpustack_delivery.api_types.conditions import holds
+from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeployment
+from gpustack_delivery.api_types.node_store import NodeModelStore
+from gpustack_delivery.api_types.plugin_pods import PluginPod
+from gpustack_delivery.api_types.resources import CLAIMS, SECRETS, Json, Resource
+from gpustack_delivery.api_types.sources import HubSource
 from gpustack_delivery.decisions.artifacts.connection_changes import (
     REFUSED_AFTER_CHANGE,
     failed_trial,
@@ -19,18 +31,6 @@ from gpustack_delivery.decisions.artifacts.connection_changes import (
 from gpustack_delivery.decisions.pods.claims import claim_name
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
 from gpustack_delivery.decisions.readiness import never_mounts, refusal
-from gpustack_delivery.vocabulary.artifact import (
-    DEGRADED,
-    ArtifactStatus,
-    ClaimSource,
-    ModelArtifact,
-)
-from gpustack_delivery.vocabulary.conditions import holds
-from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS, ModelDeployment
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
-from gpustack_delivery.vocabulary.plugin_pods import PluginPod
-from gpustack_delivery.vocabulary.resources import CLAIMS, SECRETS, Json, Resource
-from gpustack_delivery.vocabulary.sources import HubSource
 
 
 class Obstacle(StrEnum):

@@ -15,15 +15,15 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 from typing import Any, Final
 
-from gpustack_delivery.decisions.addresses import object_name_problem
-from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.vocabulary.artifact import (
+from gpustack_delivery.api_types.artifact import (
     ATTRIBUTE_ARTIFACT,
     ATTRIBUTE_DIGEST,
     ATTRIBUTE_UID,
 )
-from gpustack_delivery.vocabulary.manifest import is_digest
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
+from gpustack_delivery.api_types.manifest import is_digest
+from gpustack_delivery.api_types.resources import DRIVER_NAME
+from gpustack_delivery.decisions.addresses import object_name_problem
+from gpustack_delivery.decisions.messages import abbreviate
 
 ATTRIBUTE_NAME: Final = "artifactName"
 ATTRIBUTE_LAYOUT: Final = "layout"

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeAlias
 
+from gpustack_delivery.api_types.consumers import InstanceType, ModelDeployment
+from gpustack_delivery.api_types.prefetch import Placement
 from gpustack_delivery.decisions.messages import INVALID_SELECTOR
-from gpustack_delivery.vocabulary.consumers import InstanceType, ModelDeployment
-from gpustack_delivery.vocabulary.prefetch import Placement
 
 ACCELERATABLE: Final = "feature.gpustack.ai/acceleratable"
 ACCELERATOR_PREFIX: Final = "acceleratable.feature.gpustack.ai/"

@@ -5,12 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from gpustack_delivery.decisions.messages import INVALID_SELECTOR, abbreviate
-from gpustack_delivery.decisions.node.configuration import winner
-from gpustack_delivery.decisions.setting_parsers import MIN_PLAUSIBLE_BANDWIDTH
-from gpustack_delivery.vocabulary.conditions import FALSE, TRUE, Condition, assign
-from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec
-from gpustack_delivery.vocabulary.stores import (
+from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, assign
+from gpustack_delivery.api_types.node_store import NodeModelStore, NodeStoreSpec
+from gpustack_delivery.api_types.stores import (
     READY,
     SELECTOR_OVERLAP,
     ModelStore,
@@ -18,6 +15,9 @@ from gpustack_delivery.vocabulary.stores import (
     StoreSpec,
     StoreStatus,
 )
+from gpustack_delivery.decisions.messages import INVALID_SELECTOR, abbreviate
+from gpustack_delivery.decisions.node.configuration import winner
+from gpustack_delivery.decisions.setting_parsers import MIN_PLAUSIBLE_BANDWIDTH
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from itertools import count
 from queue import SimpleQueue
 from typing import Any
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.threads import start
 
 
@@ -24,7 +24,7 @@ class CallThreads(Executor):
     """An executor that keeps `size` threads for calls that are not waiting.
 
     Raises:
-        HostFault: the threads cannot be started.
+        HostError: the threads cannot be started.
     """
 
     def __init__(self, size: int, name: str) -> None:
@@ -36,7 +36,7 @@ class CallThreads(Executor):
         try:
             for _ in range(size):
                 self._add()
-        except HostFault:
+        except HostError:
             self.shutdown()
             raise
 
@@ -51,7 +51,7 @@ class CallThreads(Executor):
         """Grow the pool by one thread while the calling thread waits.
 
         Raises:
-            HostFault: the system has none left, so the caller must not wait.
+            HostError: the system has none left, so the caller must not wait.
         """
         self._add()
         try:

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.node_store import CACHE_MOVED
+from gpustack_delivery.api_types.resources import NODES, PODS
 from gpustack_delivery.causes import REPLACE_DAMAGED
 from gpustack_delivery.kube.events import WARNING, EventRecorder
 from gpustack_delivery.ports import Clock, Kube
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.node_store import CACHE_MOVED
-from gpustack_delivery.vocabulary.resources import NODES, PODS
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 COMPONENT: Final = "gpustack-delivery-model-manager"

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from gpustack_delivery.csi_wire import pluginregistration_pb2
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.host.paths import is_dir
 from gpustack_delivery.node.csi.socket_server import POLL_SECONDS, SocketServer, driver_name
 
@@ -45,12 +45,12 @@ class Registrar:
         """Ask the driver for its name and register it.
 
         Raises:
-            ConfigurationFault: there is no registry, the driver does not respond, or the
+            ConfigurationError: there is no registry, the driver does not respond, or the
             registration socket cannot be made.
         """
         if not is_dir(self._registry_dir, if_unknown=False):
             # Do not create it: kubelet would not be watching it.
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"--plugins-registry {self._registry_dir} is not a folder here: mount kubelet's "
                 "plugins_registry there"
             )
@@ -68,7 +68,7 @@ class Registrar:
         socket whose registration failed. The new socket is created once the driver responds.
 
         Raises:
-            ConfigurationFault: as `start` does. If a mounted folder was deleted, only a new
+            ConfigurationError: as `start` does. If a mounted folder was deleted, only a new
             container sees its replacement.
         """
         self.start()

@@ -16,21 +16,27 @@ from typing import Any, Final
 
 import grpc
 
+from gpustack_delivery.api_types.resources import DRIVER_NAME
 from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
 from gpustack_delivery.decisions.pods.volumes import read_attributes
-from gpustack_delivery.errors import DeliveryError, Malformed, NotReady, Pending, Refused
+from gpustack_delivery.errors import (
+    DeliveryError,
+    MalformedError,
+    NotReadyError,
+    PendingError,
+    RefusedError,
+)
 from gpustack_delivery.node.csi.mounting import Mounter, resolve_target
 from gpustack_delivery.node.csi.socket_server import SocketServer
 from gpustack_delivery.redaction import describe_defect
 from gpustack_delivery.version import build_version
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 
 _CODES: Final[dict[type[DeliveryError], grpc.StatusCode]] = {
-    Malformed: grpc.StatusCode.INVALID_ARGUMENT,
-    Refused: grpc.StatusCode.PERMISSION_DENIED,
-    Pending: grpc.StatusCode.ABORTED,
-    NotReady: grpc.StatusCode.UNAVAILABLE,
+    MalformedError: grpc.StatusCode.INVALID_ARGUMENT,
+    RefusedError: grpc.StatusCode.PERMISSION_DENIED,
+    PendingError: grpc.StatusCode.ABORTED,
+    NotReadyError: grpc.StatusCode.UNAVAILABLE,
 }
 _ACCESS: Final = {"mount": AccessType.MOUNT, "block": AccessType.BLOCK, None: AccessType.UNSET}
 ExtraThread = Callable[[], AbstractContextManager[None]]

@@ -19,7 +19,7 @@ import grpc
 from google.protobuf.descriptor import ServiceDescriptor
 
 from gpustack_delivery.csi_wire import csi_pb2, service_handler
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.host.paths import lexists
 from gpustack_delivery.host.threads import start
 from gpustack_delivery.node.csi.call_threads import CallThreads
@@ -60,7 +60,7 @@ class SocketServer:
         """Bind the socket and serve.
 
         Raises:
-            ConfigurationFault: something else exists at the path, or it cannot be used.
+            ConfigurationError: something else exists at the path, or it cannot be used.
         """
         _prepare_path(self._path)
         self._stopping.clear()
@@ -69,8 +69,8 @@ class SocketServer:
             self._bind()
             keeper = threading.Thread(target=self._keep_bound, name="socket-keeper", daemon=True)
             start(keeper)
-        except HostFault as fault:
-            raise ConfigurationFault(
+        except HostError as fault:
+            raise ConfigurationError(
                 f"the {WORKERS} threads that answer on {self._path.name} cannot be started: the "
                 "Pod or the node has too many; see podPidsLimit"
             ) from fault
@@ -111,7 +111,7 @@ class SocketServer:
             # that thread, the stop is never reported as complete.
             with suppress(RuntimeError):
                 server.stop(0)
-            raise ConfigurationFault(f"the socket {self._path} cannot be bound: {error}") from error
+            raise ConfigurationError(f"the socket {self._path} cannot be bound: {error}") from error
         self._server = server
 
     def _close(self) -> None:
@@ -141,7 +141,7 @@ class SocketServer:
             _prepare_path(self._path)
             self._close()
             self._bind()
-        except (ConfigurationFault, RuntimeError) as fault:  # closing needs a new thread
+        except (ConfigurationError, RuntimeError) as fault:  # closing needs a new thread
             return f"kubelet cannot reach this process: {fault}"
         _log.warning("the socket %s was deleted or replaced, and is bound again", self._path)
         return None
@@ -151,11 +151,11 @@ def check_socket_path(path: Path) -> None:
     """Check that a path is short enough for a Unix socket address.
 
     Raises:
-        ConfigurationFault: it is too long.
+        ConfigurationError: it is too long.
     """
     length = len(os.fsencode(path))
     if length > LONGEST_SOCKET_PATH:
-        raise ConfigurationFault(
+        raise ConfigurationError(
             f"the socket path is {length} bytes long and the kernel takes {LONGEST_SOCKET_PATH}: "
             f"{path}"
         )
@@ -165,7 +165,7 @@ def driver_name(path: Path, *, timeout_seconds: float) -> str:
     """Ask a driver behind a socket for its name.
 
     Raises:
-        ConfigurationFault: it did not respond in time.
+        ConfigurationError: it did not respond in time.
     """
     # The driver starts at the same time, and gRPC's own pauses would soon last several seconds.
     pauses = [("grpc.initial_reconnect_backoff_ms", 200), ("grpc.max_reconnect_backoff_ms", 200)]
@@ -177,7 +177,7 @@ def driver_name(path: Path, *, timeout_seconds: float) -> str:
         try:
             response = get_plugin_info(b"", timeout=timeout_seconds, wait_for_ready=True)
         except grpc.RpcError as error:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"no CSI driver answers at {path}: {error.code().name}"
             ) from None
     name: str = response.name
@@ -205,12 +205,12 @@ def _prepare_path(path: Path) -> None:
         if not lexists(path):
             return
         if not stat.S_ISSOCK(path.lstat().st_mode):
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{path} exists and is not a socket: remove it, or name another path"
             )
         if _is_listening(path):
-            raise ConfigurationFault(f"another process already listens on {path}")
+            raise ConfigurationError(f"another process already listens on {path}")
         path.unlink(missing_ok=True)
     except OSError as error:
         message = f"the socket {path} cannot be used: {error.strerror}"
-        raise ConfigurationFault(message) from error
+        raise ConfigurationError(message) from error

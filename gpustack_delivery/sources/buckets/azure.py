@@ -9,18 +9,18 @@ from typing import Final
 from urllib.parse import quote, unquote, urlencode
 from xml.etree import ElementTree
 
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources.buckets import Folder
+from gpustack_delivery.api_types.sources.containers import sas_query
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
 from gpustack_delivery.decisions.refusals import ServerKind, read_xml, s3_error_code
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import Bearer
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.buckets.folder import BucketFolder, BucketSigner, StoredObject
 from gpustack_delivery.sources.hub_api import invalid, refusal_of, unavailable, with_reason
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.sources.buckets import Folder
-from gpustack_delivery.vocabulary.sources.containers import sas_query
 
 # Without this header Azure takes no Entra token. Versions before 2021-12-02 cannot read the cold
 # tier, and those before 2021-02-12 cannot list every name.
@@ -89,7 +89,7 @@ class AzureFolder(BucketFolder):
         """
         return (*super().scope(path, stored), self.folder.key(path))
 
-    def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> HubFault:
+    def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> SourceError:
         """Return the fault for an unsuccessful response about `what`."""
         code = s3_error_code(response)
         if code in _BLOB_STATES:

@@ -11,12 +11,22 @@ from typing import ClassVar, Final
 from urllib.parse import quote
 from xml.etree import ElementTree
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import (
+    EVERYTHING,
+    Omission,
+    Patterns,
+    check_walked,
+    pattern_for,
+)
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources.buckets import Folder
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.refusals import (
     read_xml,
     s3_error_code,
 )
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.ports import Signer
 from gpustack_delivery.sources.hub_api import (
@@ -25,16 +35,6 @@ from gpustack_delivery.sources.hub_api import (
     read_first_byte,
     unavailable,
 )
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import (
-    EVERYTHING,
-    Omission,
-    Patterns,
-    check_walked,
-    pattern_for,
-)
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.sources.buckets import Folder
 
 _MAX_PAGES: Final = 1000
 
@@ -102,11 +102,11 @@ class BucketFolder(ABC):
         """Check that the credential can download an object, by reading its first byte.
 
         Raises:
-            HubFault: the server does not send the object.
+            SourceError: the server does not send the object.
         """
         what = f"the object {entry.path!a:.200}"
 
-        def refusal(response: HttpResponse) -> HubFault:
+        def refusal(response: HttpResponse) -> SourceError:
             # A server sends these codes only to a credential that may read the object.
             if self.is_missing(response):
                 return invalid(
@@ -122,8 +122,8 @@ class BucketFolder(ABC):
         """Yield an object's content; each piece is valid until the next.
 
         Raises:
-            HubFault: it is refused, or is no longer the listed one.
-            TransportFault: the connection failed.
+            SourceError: it is refused, or is no longer the listed one.
+            TransportError: the connection failed.
         """
         same = {}
         if stored.etag:
@@ -145,7 +145,7 @@ class BucketFolder(ABC):
         """Return the objects that `takes` selects, by path below the prefix; no folder markers.
 
         Raises:
-            HubFault: the listing is refused, unreadable or too long.
+            SourceError: the listing is refused, unreadable or too long.
         """
         return self.listing(takes, EVERYTHING)[0]
 
@@ -158,7 +158,7 @@ class BucketFolder(ABC):
         the patterns exclude are not returned.
 
         Raises:
-            HubFault: the listing is refused, unreadable or too long.
+            SourceError: the listing is refused, unreadable or too long.
         """
         prefix = self.folder.key("")
         found = dict[str, StoredObject]()
@@ -194,7 +194,7 @@ class BucketFolder(ABC):
         prefix = self.folder.prefix
         if not prefix:
             return None
-        with suppress(HubFault):  # a policy may allow listings only below the prefix
+        with suppress(SourceError):  # a policy may allow listings only below the prefix
             for key, stored in islice(self._listed(prefix), 1):
                 if key == prefix and stored.size_bytes:
                     folder, _, name = prefix.rpartition("/")
@@ -230,12 +230,12 @@ class BucketFolder(ABC):
                 raise unavailable("the bucket's listing does not come to an end")
             marker = following
 
-    def _unreadable(self) -> HubFault:
+    def _unreadable(self) -> SourceError:
         message = f"the bucket's listing cannot be read; {Cause.STAND_IN}, or it may be a console"
         return unavailable(message).because(Cause.STAND_IN).in_public()
 
     @abstractmethod
-    def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> HubFault:
+    def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> SourceError:
         """Return the fault for an unsuccessful response about `what`: an object, or a listing."""
 
     @abstractmethod

@@ -16,9 +16,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import ManifestEntry, scoped_digest
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources.buckets import Folder
 from gpustack_delivery.causes import Cause, is_web_page
 from gpustack_delivery.decisions.refusals import s3_error_code
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
 from gpustack_delivery.ports import Hub, Signer
 from gpustack_delivery.redaction import Token
@@ -43,10 +47,6 @@ from gpustack_delivery.sources.hub_api import (
     no_proof,
     within_limit,
 )
-from gpustack_delivery.vocabulary.manifest import ManifestEntry, scoped_digest
-from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.sources.buckets import Folder
 
 _CLIENTS: Final[Mapping[HubKind, type[S3Folder | AzureFolder]]] = {
     HubKind.S3: S3Folder,
@@ -78,7 +78,7 @@ class Buckets(Hub):
         """Return a client for the bucket and prefix that `repository` names; no request is made.
 
         Raises:
-            HubFault: the Settings lack its endpoint, or its name is invalid.
+            SourceError: the Settings lack its endpoint, or its name is invalid.
         """
         folder = Folder.of_repository(repository)
         # Check this again, because the validating webhook may have been removed.
@@ -113,7 +113,7 @@ class Buckets(Hub):
         url = _checksum_url(commit)
         try:
             name, content = self._checksum_file(repository, url, token)
-        except HubFault as fault:
+        except SourceError as fault:
             # A tenant may be able to make the checksum file's bucket fail, so check that the model
             # itself is still readable.
             if url and fault.reason not in _CONCLUSIVE_REASONS:
@@ -167,7 +167,7 @@ class Buckets(Hub):
         def read(entry: ManifestEntry) -> None:
             try:
                 bucket.prove(entry)
-            except HubFault as fault:
+            except SourceError as fault:
                 # For objects from `list_present`, which have no digest, only access matters. An
                 # archived or compressed one must not end the check, since a later one may be
                 # denied.
@@ -241,7 +241,7 @@ class Buckets(Hub):
         try:
             bucket, name = self._beside(repository, url, token)
             return _named_checksum_file(bucket, name, url)
-        except HubFault as fault:
+        except SourceError as fault:
             odd = fault.answered or fault.cause is Cause.BROKEN
             if not odd or fault.reason in _CONCLUSIVE_REASONS or fault.cause is Cause.RATE_LIMIT:
                 raise
@@ -300,7 +300,7 @@ def _own_checksum_file(bucket: BucketFolder) -> tuple[str, bytes]:
 
 def _advice_from_listing(bucket: BucketFolder) -> str:
     """Return what to do about a missing checksum file, going by one page of the listing."""
-    with suppress(HubFault):
+    with suppress(SourceError):
         paths = bucket.first_paths(_PAGE)
         if not paths:
             return ", nor any other object: name the model's folder, and check its spelling"

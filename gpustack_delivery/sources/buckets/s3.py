@@ -18,6 +18,8 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import ReadOnlyCredentials
 
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources.buckets import HOST_LABELS, REGION, Folder
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
 from gpustack_delivery.decisions.refusals import (
@@ -28,8 +30,8 @@ from gpustack_delivery.decisions.refusals import (
     s3_error_code,
 )
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS
-from gpustack_delivery.errors import HubFault
-from gpustack_delivery.net.http import CredentialFault, Http, HttpResponse
+from gpustack_delivery.errors import SourceError
+from gpustack_delivery.net.http import CredentialError, Http, HttpResponse
 from gpustack_delivery.net.redirects import is_login_page
 from gpustack_delivery.net.signing import Bearer, header_value
 from gpustack_delivery.redaction import Token
@@ -40,8 +42,6 @@ from gpustack_delivery.sources.hub_api import (
     unavailable,
     with_reason,
 )
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.sources.buckets import HOST_LABELS, REGION, Folder
 
 # At the debug level, botocore logs each session token and signature.
 logging.getLogger("botocore").setLevel(logging.WARNING)
@@ -82,7 +82,7 @@ class SigV4(BucketSigner):
         # A server would report such a key as a wrong region. That counts as an outage, so the
         # artifact would never be revoked.
         if re.search("[/,]", key_id.reveal()):
-            raise CredentialFault(
+            raise CredentialError(
                 "the Secret's access key has a / or a comma; is it the secret key?"
             )
         key = ReadOnlyCredentials(header_value(key_id), secret.reveal(), header_value(session))
@@ -134,14 +134,14 @@ class S3Folder(BucketFolder):
                 key = unquote_plus(key)
             yield key, StoredObject(int(size), etag)
 
-    def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> HubFault:
+    def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> SourceError:
         """Return the fault for an unsuccessful response about `what`."""
         if response.status == 400 and b"must be made to API port" in response.body:  # MinIO
             return unavailable("the endpoint has the port of the server's console; use its S3 port")
         fault = self._meaning(response, what, "s3:ListBucket" if listing else "s3:GetObject")
         return with_reason(fault, read_xml(response).findtext("{*}Message"))
 
-    def _meaning(self, response: HttpResponse, what: str, action: str) -> HubFault:
+    def _meaning(self, response: HttpResponse, what: str, action: str) -> SourceError:
         code = s3_error_code(response)
         status_text = f"HTTP {response.status} {code or ''}".rstrip()
         if code == S3_WRONG_CLOCK:

@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.host.keyed_locks import KeyedLocks, Waiting
 from gpustack_delivery.ports import Clock
@@ -28,7 +29,6 @@ from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.listings import Listings
 from gpustack_delivery.store.markers import Marker, is_same_tree
 from gpustack_delivery.store.upgrades import WRITER
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 MANY_FILES: Final = 1000
 """Checking a tree with more files than this takes long enough to delay other CSI calls."""
@@ -56,7 +56,7 @@ class Checker:
     `stopping` need no lock, since each access is a single atomic operation. A tree can be replaced
     during a check, so a result is acted on only if the same tree is still published.
 
-    `check` and `check_file` return whether the tree is intact. All checks raise a HostFault if the
+    `check` and `check_file` return whether the tree is intact. All checks raise a HostError if the
     tree cannot be read, or if a damaged tree cannot be moved to the trash. False does not prove
     damage: it is also returned after `stop`, and if the tree was replaced during the check.
     """

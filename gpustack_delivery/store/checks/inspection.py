@@ -13,7 +13,7 @@ from math import inf
 from typing import Final
 
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.store.files import log_host_fault
+from gpustack_delivery.store.files import log_host_error
 from gpustack_delivery.store.trees import Trees
 
 FILES_PER_PASS: Final = 10_000
@@ -35,7 +35,7 @@ class Inspection:
         Mounted trees go first. Return the digests of the trees whose files were checked.
 
         Raises:
-            HostFault: the published trees cannot be listed.
+            HostError: the published trees cannot be listed.
         """
         trees = self._trees
         budget = FILES_PER_PASS
@@ -48,7 +48,7 @@ class Inspection:
             if in_budget:
                 budget -= marker.file_count
                 covered.add(marker.digest)
-            with log_host_fault(f"{marker.digest} not checked"):
+            with log_host_error(f"{marker.digest} not checked"):
                 trees.checker.inspect(marker, files=in_budget)
         self._take_turn([marker.digest for marker in markers if marker.digest not in covered])
         return covered

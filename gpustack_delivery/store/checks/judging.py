@@ -15,10 +15,10 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final, NoReturn
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.store.files import is_absent
 from gpustack_delivery.store.layout import errno_of
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 
 class State(Enum):
@@ -72,7 +72,7 @@ def judge(check: Callable[[], Judgement]) -> Judgement:
     """Run a check. A missing file counts as damage, and any other I/O error as unknown."""
     try:
         return check()
-    except HostFault as fault:
+    except HostError as fault:
         return Judgement(State.UNKNOWN, str(fault), errno_of(fault))
     except OSError as error:
         if is_absent(error):

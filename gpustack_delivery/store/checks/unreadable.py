@@ -12,13 +12,13 @@ import threading
 from dataclasses import dataclass, replace
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.checks.comparing import compare
 from gpustack_delivery.store.checks.judging import Judgement, judge
 from gpustack_delivery.store.layout import LAYOUT, CacheRoot
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 LASTING_SECONDS: Final = 1800.0
 _GAP_SECONDS: Final = LASTING_SECONDS / 4
@@ -62,7 +62,7 @@ class UnknownTrees:
         """Record a tree's read error, and raise unless such errors have lasted half an hour.
 
         Raises:
-            HostFault: the errors have not persisted for long enough to count as damage.
+            HostError: the errors have not persisted for long enough to count as damage.
         """
         with self._adding:
             now = self._clock.monotonic()
@@ -76,7 +76,7 @@ class UnknownTrees:
                 self._failures[digest] = failures
         if failures.seconds < LASTING_SECONDS:
             self._root.probe(writable=False)  # raises a better message if the whole disk is down
-            raise HostFault(f"the cached model cannot be read, will try again: {judgement.reason}")
+            raise HostError(f"the cached model cannot be read, will try again: {judgement.reason}")
 
     def discard(self, digest: str) -> None:
         """Forget a tree that was read without an error, or that is gone."""

@@ -23,7 +23,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.hashing import Hasher
 from gpustack_delivery.store.incoming.state import (
     Checkpoint,
@@ -31,9 +32,8 @@ from gpustack_delivery.store.incoming.state import (
     delete_try,
     write_checkpoint,
 )
-from gpustack_delivery.store.incoming.writer import AppendOnlyFile, WrongLength
+from gpustack_delivery.store.incoming.writer import AppendOnlyFile, WrongLengthError
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 _QUEUED_PIECES: Final = 3
 """How many pieces of one file may wait for its hash before their reader waits too."""
@@ -84,7 +84,7 @@ class IncomingFile:
     If both are needed, `_disk_lock` is taken first. The hasher has no lock, because only the
     hashing stage uses it until the file is stopped.
 
-    The methods that use the disk are thread-safe, and raise OSError or HostFault.
+    The methods that use the disk are thread-safe, and raise OSError or HostError.
 
     Args:
         grew: is called with every change of the file's disk usage, in bytes.
@@ -293,7 +293,7 @@ class IncomingFile:
             with self._disk_lock:
                 if not self.ended:
                     self._stop()
-        except (OSError, HostFault) as error:
+        except (OSError, HostError) as error:
             _log.warning("last checkpoint failed: path=%a error=%s", self.entry.path, error)
 
     def discard(self) -> bool:
@@ -335,7 +335,7 @@ class IncomingFile:
     def _noting_length(self) -> Iterator[None]:
         try:
             yield
-        except WrongLength:
+        except WrongLengthError:
             self._wrong_length = True
             raise
 

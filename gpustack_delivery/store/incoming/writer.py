@@ -23,7 +23,7 @@ from mmap import PAGESIZE
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.platforms import O_DIRECT, UNSUPPORTED
 from gpustack_delivery.store.files import FILE_MODE, if_supported, set_mode
@@ -34,7 +34,7 @@ _UNSUPPORTED: Final = UNSUPPORTED | {errno.EINVAL}
 _FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
-class WrongLength(HostFault):
+class WrongLengthError(HostError):
     """A file's length differs from the bytes written to it, so none of its content is trusted."""
 
     def __init__(self, path: Path, found: int, written: int) -> None:
@@ -47,7 +47,7 @@ class AppendOnlyFile:
 
     `_lock` guards the descriptor, `_length` (the bytes written) and `_occupied` (the bytes written
     or preallocated). It is held during writes, so the descriptor is never closed under one. Every
-    method except `close` may raise OSError or WrongLength.
+    method except `close` may raise OSError or WrongLengthError.
 
     Args:
         length: the length of the existing file, or 0 to create the file.
@@ -120,7 +120,7 @@ class AppendOnlyFile:
             kernel.start_writeback(descriptor, buffered_from, buffered)
 
     def check_length(self) -> None:
-        """Raise WrongLength unless the file's length on disk matches what was appended."""
+        """Raise WrongLengthError unless the file's length on disk matches what was appended."""
         with self._lock:
             if self._descriptor >= 0:
                 self._check_length()
@@ -150,7 +150,7 @@ class AppendOnlyFile:
     def _check_length(self) -> None:
         found = os.fstat(self._descriptor).st_size
         if found < self._length or (found > self._length and not self._torn):
-            raise WrongLength(self._path, found, self._length)
+            raise WrongLengthError(self._path, found, self._length)
 
     def _occupy(self, size_bytes: int) -> None:
         grown = size_bytes - self._occupied

@@ -21,15 +21,15 @@ from pathlib import Path
 
 import msgspec
 
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions.node.reporting import format_size
-from gpustack_delivery.errors import HostFault, RestartNeeded, as_host_fault
+from gpustack_delivery.errors import HostError, RestartNeededError, as_host_error
 from gpustack_delivery.ports import Disk, Mount
 from gpustack_delivery.store.files import read_record, write_record
 from gpustack_delivery.store.markers import Marker
-from gpustack_delivery.vocabulary.wire import format_time
 
 
-class DiskMissing(HostFault):
+class DiskMissingError(HostError):
     """The filesystem that the cache must be on is not mounted."""
 
 
@@ -48,8 +48,8 @@ class RequiredMount:
         """Check that the cache root is on the filesystem now mounted at the required mount point.
 
         Raises:
-            DiskMissing: no filesystem is mounted there.
-            RestartNeeded: this process sees a different folder than the node does.
+            DiskMissingError: no filesystem is mounted there.
+            RestartNeededError: this process sees a different folder than the node does.
         """
         point = self.host_root / self.path.relative_to("/")
         try:
@@ -59,13 +59,13 @@ class RequiredMount:
         except OSError:  # mounted but failing, which the root's probe reports
             return
         if not mounted:
-            raise DiskMissing(
+            raise DiskMissingError(
                 f"no filesystem is mounted at {self.path}, where modelManager.requiredMount "
                 "expects the cache's disk: mount it on the node"
             )
         seen = point / root.relative_to(self.path)
         if seen != root and not _is_same(seen, root):
-            raise RestartNeeded(f"{self.path} has been mounted since this plugin started")
+            raise RestartNeededError(f"{self.path} has been mounted since this plugin started")
 
 
 def _is_same(one: Path, other: Path) -> bool:
@@ -141,7 +141,7 @@ class CachePlace:
         """Compare the cache's location and trees with the saved ones, and report a move.
 
         Raises:
-            HostFault: the location cannot be determined, or the record cannot be read or written.
+            HostError: the location cannot be determined, or the record cannot be read or written.
         """
         here = self._here(table)
         stored = self._read()
@@ -190,6 +190,6 @@ class CachePlace:
     def _here(self, table: Iterable[Mount]) -> Place:
         """Return the cache's current location."""
         root = path_in_filesystem(self._root, table)
-        with as_host_fault("the cache's filesystem cannot be read"):
+        with as_host_error("the cache's filesystem cannot be read"):
             filesystem = f"{os.statvfs(self._root).f_fsid:x}"
         return Place(str(root), filesystem, self._disk.usage(self._root).total_bytes)

@@ -16,19 +16,19 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
-from gpustack_delivery.errors import as_host_fault
+from gpustack_delivery.errors import as_host_error
 from gpustack_delivery.host.paths import glob, is_dir
 from gpustack_delivery.ports import Clock, Disk
 from gpustack_delivery.store.files import (
-    log_host_fault,
+    log_host_error,
     record_name,
     remove_record,
     try_read_record,
     write_record,
 )
 from gpustack_delivery.store.layout import CacheRoot
-from gpustack_delivery.vocabulary.resources import Json
 
 _FIELDS: Final = {
     "volumeID": "volume_id",
@@ -76,7 +76,7 @@ class WaitingVolumes:
         for path in glob(self._folder, "*.json"):
             wait = _read(path)
             if wait is None or not is_dir(Path(wait.request.target).parent, if_unknown=True):
-                with log_host_fault("record of a waiting volume not removed"):
+                with log_host_error("record of a waiting volume not removed"):
                     remove_record(path)
                 continue
             with self._lock:
@@ -95,8 +95,8 @@ class WaitingVolumes:
                 since = min(known.since, now)
             self._waits[target] = _Wait(request, since, now)
         if is_new:
-            with log_host_fault("waiting volume not recorded"):
-                with as_host_fault("a folder cannot be made"):  # the layout does not require it
+            with log_host_error("waiting volume not recorded"):
+                with as_host_error("a folder cannot be made"):  # the layout does not require it
                     self._folder.mkdir(mode=0o700, exist_ok=True)
                 record = _to_wire(request) | {_SINCE: since}
                 write_record(self._path(target), record, self._disk)
@@ -134,7 +134,7 @@ class WaitingVolumes:
             known = self._waits.pop(target, None)
         if known is None:
             return None
-        with log_host_fault("record of a waiting volume not removed"):
+        with log_host_error("record of a waiting volume not removed"):
             remove_record(self._path(target))
         return known.since
 

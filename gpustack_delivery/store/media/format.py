@@ -22,7 +22,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final, Protocol
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.store.files import FILE_MODE, make_folders
 
 LISTING: Final = "manifest.json"
@@ -92,17 +92,17 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
     is a folder. An archive is written under a temporary name and renamed when it is complete.
 
     Raises:
-        ConfigurationFault: the target is a terminal, has the suffix of a compressed archive, or is
+        ConfigurationError: the target is a terminal, has the suffix of a compressed archive, or is
             a file where a folder is needed.
         OSError: the target cannot be written.
     """
     if target == PIPE and sys.stdout.isatty():
-        raise ConfigurationFault(
+        raise ConfigurationError(
             "standard output is a terminal, which would corrupt the archive: send it to a file, "
             "and leave out the -t of kubectl exec"
         )
     if target.lower().endswith(_COMPRESSED):
-        raise ConfigurationFault(f"archives are not compressed: name a folder or a .tar: {target}")
+        raise ConfigurationError(f"archives are not compressed: name a folder or a .tar: {target}")
     if target == PIPE:
         with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
             yield _ArchiveWriter(archive)
@@ -117,7 +117,7 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
         try:
             Path(target).mkdir(parents=True, exist_ok=True)
         except (FileExistsError, NotADirectoryError):
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{target} is not a folder: name one, or NAME.tar for an archive"
             ) from None
         yield _FolderWriter(Path(target))

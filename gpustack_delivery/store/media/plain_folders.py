@@ -30,7 +30,8 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.api_types.manifest import Folders, Manifest, ManifestEntry
+from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.host.paths import exists, glob, is_dir, lexists
@@ -45,7 +46,6 @@ from gpustack_delivery.store.markers import encode_listing, manifest_of, read_li
 from gpustack_delivery.store.media.folder_lock import LOCK, lock_folder
 from gpustack_delivery.store.media.format import LISTING
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.vocabulary.manifest import Folders, Manifest, ManifestEntry
 
 _UNFINISHED: Final = re.compile(r"\.pull-[0-9a-f]{64}(-\d+)?")
 _HEX: Final = "[0-9a-f]" * 64
@@ -81,13 +81,13 @@ def fill_folder(folder: Path, manifest: Manifest, filler: Filler) -> None:
     """Download a manifest's missing files into a folder, and leave its other files alone.
 
     Raises:
-        ConfigurationFault: a file in the folder would have to be replaced.
-        HostFault, AttemptFault, OSError: the download failed. The next run resumes it.
+        ConfigurationError: a file in the folder would have to be replaced.
+        HostError, AttemptError, OSError: the download failed. The next run resumes it.
     """
     workers = filler.workers
     present = _PresentFiles(folder, manifest, filler.workers)
     if LOCK in manifest.by_path:
-        raise ConfigurationFault(f"the model contains the lock file of a pull: add --ignore {LOCK}")
+        raise ConfigurationError(f"the model contains the lock file of a pull: add --ignore {LOCK}")
     if not present.missing():
         with suppress(OSError):  # the folder is read-only, or in use
             if _own_unfinished(folder, manifest, filler) or exists(folder / LOCK):
@@ -149,7 +149,7 @@ def copy_if_matching(path: Path, entry: ManifestEntry, ingest: Ingest, hashing: 
 def remember(folder: Path, request: str, commit: str, manifest: Manifest, workers: Workers) -> None:
     """Save in a folder the commit and manifest that a `pull` resolved to, ignoring errors."""
     record = msgspec.json.decode(encode_listing(manifest)) | {"revision": commit}
-    with suppress(OSError, HostFault):
+    with suppress(OSError, HostError):
         if recall(folder, request) != (commit, manifest):
             content = msgspec.json.encode(record)
             _write(_record_of(folder, request), content, workers, overwrite=True)
@@ -314,7 +314,7 @@ def _check_distinct_names(folder: Path, manifest: Manifest) -> None:
         key = unicodedata.normalize("NFD", entry.path).casefold()
         first = first_by_key.setdefault(key, entry.path)
         if first != entry.path and _are_same_name(folder, first, entry.path):
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"the filesystem of {folder} takes {first!r} and {entry.path!r} for the same name: "
                 "name a folder on another filesystem, or leave one out with --ignore"
             )
@@ -331,19 +331,19 @@ def _check_places(folder: Path, missing: list[ManifestEntry], *, overwrite: bool
     """Refuse before the download if existing files or folders are in the way of the model's."""
     for name in _parents(missing):
         if lexists(folder / name) and not is_dir(folder / name):
-            raise ConfigurationFault(f"{folder} has a file {name!r} where the model has a folder")
+            raise ConfigurationError(f"{folder} has a file {name!r} where the model has a folder")
     for entry in missing:
         name = entry.path
         if not lexists(folder / name):
             continue
         if stat.S_ISDIR((folder / name).lstat().st_mode):
-            raise ConfigurationFault(f"{folder} has a folder {name!r} where the model has a file")
+            raise ConfigurationError(f"{folder} has a folder {name!r} where the model has a file")
         if not overwrite:
             raise _occupied(folder, name)
 
 
-def _occupied(folder: Path, name: str) -> ConfigurationFault:
-    return ConfigurationFault(
+def _occupied(folder: Path, name: str) -> ConfigurationError:
+    return ConfigurationError(
         f"{folder} has a different {name!r}: name an empty folder, or add --overwrite"
     )
 
@@ -351,12 +351,12 @@ def _occupied(folder: Path, name: str) -> ConfigurationFault:
 def _check_space(work: Path, ingest: Ingest, workers: Workers) -> None:
     try:
         usage = workers.disk.usage(work)
-    except HostFault:
+    except HostError:
         return
     free = usage.total_bytes - usage.used_bytes
     needed = ingest.unwritten_bytes()
     if usage.total_bytes and needed > free:  # many mounts of a bucket state no size
-        raise HostFault(f"{work.parent} has room for {free:,} bytes, and {needed:,} are needed")
+        raise HostError(f"{work.parent} has room for {free:,} bytes, and {needed:,} are needed")
 
 
 def _make_folders(path: Path) -> None:
@@ -371,7 +371,7 @@ def _make_durably(path: Path, disk: Disk) -> None:
         folder.mkdir(exist_ok=True)
         try:
             disk.sync_directory(folder.parent)
-        except HostFault as fault:
+        except HostError as fault:
             # A user may be allowed to write to a folder but not to open it, as in a drop box.
             if not isinstance(fault.__cause__, PermissionError):
                 raise
@@ -413,7 +413,7 @@ def _copy(source: Path, target: Path, entry: ManifestEntry, filler: Filler) -> N
         filler.workers.disk.sync_file(temporary)
         judgement = compare(temporary, entry, filler.workers.hashing)
         if not judgement.intact:
-            raise HostFault(
+            raise HostError(
                 f"the copy of {entry.path!r} in {target.parent} is wrong: {judgement.reason}"
             )
         _rename(temporary, target, overwrite=filler.overwrite)

@@ -17,9 +17,9 @@ from typing import Final
 import msgspec
 
 from gpustack_delivery.decisions.authorization import KubeletDirectory
-from gpustack_delivery.errors import ConfigurationFault, HostFault, NotReady
+from gpustack_delivery.errors import ConfigurationError, HostError, NotReadyError
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts, SystemClock
-from gpustack_delivery.store.layout import LOCK_WAIT_SECONDS, CacheInUse, CacheRoot, lock_tries
+from gpustack_delivery.store.layout import LOCK_WAIT_SECONDS, CacheInUseError, CacheRoot, lock_tries
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.owner.handler import Handler
 from gpustack_delivery.store.owner.requests import AdoptImports, Reply, Request
@@ -47,14 +47,14 @@ class OwnerClient:
         """Send a request to the plugin, or carry it out here if none runs; return the reply.
 
         Raises:
-            HostFault: the request has failed, or the lock's holder takes no requests.
-            ConfigurationFault: this user may not write the cache, or it cannot be opened.
+            HostError: the request has failed, or the lock's holder takes no requests.
+            ConfigurationError: this user may not write the cache, or it cannot be opened.
         """
         path = self.root.path
         problem = ""
         if not os.access(path, os.W_OK, effective_ids=True):
             self.root.probe()  # raises a better message if the filesystem is read-only
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"{path} may not be written: run this as root, as the plugin is"
             )
         for _ in lock_tries():
@@ -63,21 +63,21 @@ class OwnerClient:
                 if connection:
                     return _ask_plugin(connection, request)
                 return self._handle_here(request)
-            except NotReady as error:
+            except NotReadyError as error:
                 problem = str(error)
-            except CacheInUse:
+            except CacheInUseError:
                 problem = (
                     f"{path} is locked by another command, or by a plugin that is of an earlier "
                     "release or cannot be reached from here: run this in the plugin's Pod"
                 )
-        raise HostFault(problem)
+        raise HostError(problem)
 
     def adopt_imports(self) -> None:
         """Publish the models that an older release's `import` left unpublished; log a failure."""
         try:
             if earlier_imports(self.root):
                 self.ask(AdoptImports())
-        except (ConfigurationFault, HostFault) as fault:
+        except (ConfigurationError, HostError) as fault:
             _log.warning("the imports of an earlier release are not published: %s", fault)
 
     def _handle_here(self, request: Request) -> Reply:
@@ -95,11 +95,13 @@ def _ask_plugin(connection: socket.socket, request: Request) -> Reply:
             _warn_if_slow(connection)
             reply = msgspec.json.decode(stream.readline(), type=Reply)
     except (OSError, msgspec.DecodeError) as error:
-        raise NotReady("the plugin does not answer: run this as root, and see its log") from error
+        raise NotReadyError(
+            "the plugin does not answer: run this as root, and see its log"
+        ) from error
     if reply.error and reply.temporary:
-        raise NotReady(reply.error)
+        raise NotReadyError(reply.error)
     if reply.error:
-        raise HostFault(reply.error)
+        raise HostError(reply.error)
     return reply
 
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Set
 from dataclasses import dataclass, replace
 
-from gpustack_delivery.errors import HostFault, NotReady, as_host_fault
+from gpustack_delivery.api_types.audience import EVERYONE
+from gpustack_delivery.errors import HostError, NotReadyError, as_host_error
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.ports import Mounts
 from gpustack_delivery.store.checks.comparing import compare_folder
-from gpustack_delivery.store.files import log_host_fault, shared_lock, subfolders
+from gpustack_delivery.store.files import log_host_error, shared_lock, subfolders
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.markers import SCRUB_RECORD, CopyId, read_listing, read_marker
 from gpustack_delivery.store.node_cache import NodeCache
@@ -17,7 +18,6 @@ from gpustack_delivery.store.owner import requests
 from gpustack_delivery.store.owner.requests import Reply, Request
 from gpustack_delivery.store.partials import partial_bytes
 from gpustack_delivery.store.planning import PARTIAL, Verdict, plan_removal, referenced_digests
-from gpustack_delivery.vocabulary.audience import EVERYONE
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,13 +38,13 @@ class Handler:
         """Carry out a request.
 
         Raises:
-            HostFault: a filesystem call failed, or this process does not hold the lock.
-            NotReady: the plugin is starting or stopping.
+            HostError: a filesystem call failed, or this process does not hold the lock.
+            NotReadyError: the plugin is starting or stopping.
         """
         self.cache.root.ensure_owned()
         before = self._content()
         try:
-            with as_host_fault("the cache cannot be changed"):
+            with as_host_error("the cache cannot be changed"):
                 return self._dispatch(request)
         finally:
             if self._content() != before:
@@ -92,14 +92,14 @@ class Handler:
                 if replaces:
                     cache.trees.report_damage(digest, replaces, "it cannot be read", discard=True)
                 cache.publish_import(folder, marker)
-        with log_host_fault("the trash was not emptied"):
+        with log_host_error("the trash was not emptied"):
             self._empty_trash()
 
     def _confirm(self, digest: str) -> bool:
         trees = self.cache.trees
         with trees.hold(digest) as tree:  # the check that a mount makes
             if trees.checker.stopping:
-                raise NotReady("the plugin is stopping")
+                raise NotReadyError("the plugin is stopping")
             mountable = tree is not None and trees.audience(digest) == EVERYONE
             if mountable:
                 self.cache.record_import(digest)
@@ -114,7 +114,9 @@ class Handler:
     def _remove_tree(self, digest: str) -> Verdict:
         pins = self.pins()
         if pins is None:
-            raise NotReady("the plugin has not read its NodeModelStore, so the pins are unknown")
+            raise NotReadyError(
+                "the plugin has not read its NodeModelStore, so the pins are unknown"
+            )
         cache = self.cache
         table = self.mounts.table()
         removed = plan_removal(cache.root, table, digest)
@@ -134,7 +136,7 @@ class Handler:
             return kept("a Pod is about to mount it")
         self._empty_trash(unwanted=digest)
         if any(path.name.startswith(hex_of(digest)) for path in subfolders(cache.root.trash)):
-            raise HostFault(
+            raise HostError(
                 f"files of {digest} are still in {cache.root.trash}, because they are in use or "
                 "cannot be deleted: see the plugin's log"
             )

@@ -18,7 +18,7 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.errors import DeliveryError, NotReady
+from gpustack_delivery.errors import DeliveryError, NotReadyError
 from gpustack_delivery.redaction import describe_defect
 from gpustack_delivery.store.owner.handler import Handler
 from gpustack_delivery.store.owner.requests import Reply, Request
@@ -112,7 +112,7 @@ class RequestServer:
             return self._handler.handle(request)
         except DeliveryError as error:
             _log.warning("a command's request failed: %s detail=%s", error, error.detail)
-            return Reply(error=str(error), temporary=isinstance(error, NotReady))
+            return Reply(error=str(error), temporary=isinstance(error, NotReadyError))
         except Exception as error:  # noqa: BLE001 - the thread must keep serving
             _log.error("a command's request met an internal error: %s", describe_defect(error))
             return Reply(error="the plugin had an internal error: see its log")

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from gpustack_delivery.api_types.node_store import HubAccess, ca_bundle_of
+from gpustack_delivery.api_types.resources import CONFIG_MAPS
+from gpustack_delivery.api_types.sources import HubKind, HubSource
 from gpustack_delivery.decisions.artifacts.connection_changes import fingerprint, proxy_variables
 from gpustack_delivery.decisions.node.configuration import hub_access
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.sources.hub_api import named_endpoint
-from gpustack_delivery.vocabulary.node_store import HubAccess, ca_bundle_of
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.identity import own_uid
 
@@ -76,5 +76,5 @@ def _endpoint(access: HubAccess, source: HubSource) -> str:
         return endpoint or "none"
     try:
         return str(named_endpoint(source.hub, endpoint, server_of(source)[1]))
-    except HubFault:
+    except SourceError:
         return "none"

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.ports import Clock, Hub
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.worker.access.connections import server_of
 
 _FRESH_SECONDS: Final = 60.0
@@ -62,7 +62,9 @@ class TokenChecks:
             now = self._clock.monotonic()
             if (doubted or verdict.accepted is None) and now - verdict.asked_at >= _FRESH_SECONDS:
                 verdict.asked_at = now
-                with suppress(HubFault):  # the artifact's own request reports the source's errors
+                with suppress(
+                    SourceError
+                ):  # the artifact's own request reports the source's errors
                     verdict.accepted = hub.accepts(token)
             return verdict.accepted is False
 

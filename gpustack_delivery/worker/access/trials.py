@@ -13,6 +13,8 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import ArtifactStatus, ModelArtifact
+from gpustack_delivery.api_types.sources import HubSource
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.artifacts import connection_changes as changes
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure, without_foreign_refusal
@@ -25,8 +27,6 @@ from gpustack_delivery.decisions.settings import (
 )
 from gpustack_delivery.errors import ResolutionReason
 from gpustack_delivery.net.rate_limits import leaving_a_reserve
-from gpustack_delivery.vocabulary.artifact import ArtifactStatus, ModelArtifact
-from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.worker.access.connections import server_of
 from gpustack_delivery.worker.controllers import ControllerContext
 from gpustack_delivery.worker.controllers.artifact_sources import ArtifactSources

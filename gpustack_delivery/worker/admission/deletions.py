@@ -10,21 +10,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from gpustack_delivery.decisions.messages import abbreviate
-from gpustack_delivery.decisions.pods.volumes import used_model_volumes, volumes_are_mounted
-from gpustack_delivery.errors import ApiFault, NotFound
-from gpustack_delivery.kube.objects import list_all
-from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.artifact import FINALIZER
-from gpustack_delivery.vocabulary.consumers import (
+from gpustack_delivery.api_types.artifact import FINALIZER
+from gpustack_delivery.api_types.consumers import (
     INSTANCES,
     MODEL_DEPLOYMENTS,
     Instance,
     ModelDeployment,
 )
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH
-from gpustack_delivery.vocabulary.resources import PODS, Resource
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH
+from gpustack_delivery.api_types.resources import PODS, Resource
+from gpustack_delivery.decisions.messages import abbreviate
+from gpustack_delivery.decisions.pods.volumes import used_model_volumes, volumes_are_mounted
+from gpustack_delivery.errors import KubeError, NotFoundError
+from gpustack_delivery.kube.objects import list_all
+from gpustack_delivery.ports import Kube
 from gpustack_delivery.worker.admission.lookups import LookupGroup, PendingResult
 
 _CONSUMERS: Final[Mapping[Resource, type[ModelDeployment | Instance]]] = {
@@ -47,7 +47,7 @@ def deletion_warnings(artifact: Metadata, lookups: LookupGroup) -> list[str]:
     try:
         consumers = lookups.submit(list_consumers)
         pods = lookups.submit(list_pods)
-    except ApiFault:
+    except KubeError:
         return []
     holding = _result_or_empty(consumers)
     mounting = _result_or_empty(pods)
@@ -68,7 +68,7 @@ def consumers_of(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
     """Yield the kind and name of each ModelDeployment and Instance that references an artifact.
 
     Raises:
-        ApiFault: the API server is unreachable or denies the request.
+        KubeError: the API server is unreachable or denies the request.
     """
     for resource, kind in _CONSUMERS.items():
         try:
@@ -76,14 +76,14 @@ def consumers_of(kube: Kube, namespace: str, artifact: str) -> Iterator[str]:
                 consumer = kind.from_wire(body)
                 if artifact in consumer.artifact_names:
                     yield f"{resource.kind} {consumer.metadata.name}"
-        except NotFound:
+        except NotFoundError:
             continue  # the CRD is not installed
 
 
 def _result_or_empty(result: PendingResult[list[str]]) -> list[str]:
     try:
         return result()
-    except ApiFault:
+    except KubeError:
         return []
 
 

@@ -1,8 +1,8 @@
 """Concurrent API reads for admission reviews, with one deadline per review.
 
 A webhook must respond before the API server's timeout, however slow its lookups are. They run on a
-bounded number of threads, and waiting for one raises Unreachable at the deadline. The lookup itself
-continues until its own request times out.
+bounded number of threads, and waiting for one raises UnreachableError at the deadline. The lookup
+itself continues until its own request times out.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Final, TypeAlias, TypeVar
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.waiting import wait_until
 
@@ -24,7 +24,7 @@ T = TypeVar("T")
 PendingResult: TypeAlias = Callable[[], T]
 """Waits for a lookup and returns its result or raises its exception.
 
-Raises Unreachable at the group's deadline.
+Raises UnreachableError at the group's deadline.
 """
 
 
@@ -54,7 +54,7 @@ class Lookups:
         """Start a lookup on a new thread once a slot is free.
 
         Raises:
-            Unreachable: no thread was available before the deadline.
+            UnreachableError: no thread was available before the deadline.
         """
         with self._changed:
             self._until(lambda: self._free > 0, deadline, _OVERLOADED)
@@ -77,7 +77,7 @@ class Lookups:
             threading.Thread(target=run, name="look-up", daemon=True).start()
         except RuntimeError:  # the system has no thread left
             self._release()
-            raise Unreachable(_OVERLOADED) from None
+            raise UnreachableError(_OVERLOADED) from None
         return result
 
     @property
@@ -95,7 +95,7 @@ class Lookups:
         """Wait until `change_count` differs from `known`, for at most `seconds`.
 
         Raises:
-            Unreachable: the deadline came first.
+            UnreachableError: the deadline came first.
         """
         wake_at = self._clock.monotonic() + seconds
         with self._changed:
@@ -112,7 +112,7 @@ class Lookups:
 
     def _until(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
         if not wait_until(self._clock, self._changed, ready, deadline):
-            raise Unreachable(message)
+            raise UnreachableError(message)
 
 
 class LookupGroup:
@@ -140,6 +140,6 @@ class LookupGroup:
             message: the error message if the deadline passes.
 
         Raises:
-            Unreachable: the deadline passed.
+            UnreachableError: the deadline passed.
         """
         self._lookups.wait_for_change(seconds, known, self._deadline, message)

@@ -12,6 +12,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.node_store import NodeModelStore
+from gpustack_delivery.api_types.resources import (
+    CLAIMS,
+    CSI_NODES,
+    MODEL_ARTIFACTS,
+    NODE_MODEL_STORES,
+    Json,
+)
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.pods.claims import claim_name, claimed, inline_source
@@ -25,22 +35,12 @@ from gpustack_delivery.decisions.pods.preference import (
     usable_copies,
 )
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
-from gpustack_delivery.errors import NotFound
+from gpustack_delivery.errors import NotFoundError
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Clock, Kube, ListSelection
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
-from gpustack_delivery.vocabulary.resources import (
-    CLAIMS,
-    CSI_NODES,
-    MODEL_ARTIFACTS,
-    NODE_MODEL_STORES,
-    Json,
-)
 from gpustack_delivery.worker.admission.lookups import LookupGroup
-from gpustack_delivery.worker.admission.reviews import Denied, Review
+from gpustack_delivery.worker.admission.reviews import DeniedError, Review
 from gpustack_delivery.worker.informers import NodeFacts, lists_driver
 
 _DISCOVERY_SECONDS: Final = 2.0
@@ -50,8 +50,8 @@ def replace_claims(review: Review, lookups: LookupGroup) -> list[Json]:
     """Return the patch that turns claim names which refer to artifacts into inline volumes.
 
     Raises:
-        Denied: with one denial for each volume that could never be mounted.
-        ApiFault: a lookup failed.
+        DeniedError: with one denial for each volume that could never be mounted.
+        KubeError: a lookup failed.
     """
     volumes = review.new_spec.get("volumes") or ()
     pending = {}
@@ -72,7 +72,7 @@ def replace_claims(review: Review, lookups: LookupGroup) -> list[Json]:
             patch.append({"op": "remove", "path": f"{path}/persistentVolumeClaim"})
             patch.append({"op": "add", "path": f"{path}/csi", "value": source})
     if denials:
-        raise Denied(*denials)
+        raise DeniedError(*denials)
     return patch
 
 
@@ -126,7 +126,7 @@ def _has_karpenter(kube: Kube) -> bool:
     """
     try:
         kube.get_raw("/apis/karpenter.sh", timeout_seconds=_DISCOVERY_SECONDS)
-    except NotFound:
+    except NotFoundError:
         return False
     return True
 
@@ -166,7 +166,7 @@ class WarmNodes:
         hub has not confirmed does count, because an air-gapped cluster has no other kind.
 
         Raises:
-            ApiFault: a lookup failed.
+            KubeError: a lookup failed.
         """
         if not asks_for_preference(review.new):
             if breaks_second_apply(review.new):

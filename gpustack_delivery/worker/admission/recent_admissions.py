@@ -17,10 +17,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from gpustack_delivery.api_types.prefetch import ModelPrefetch, PrefetchSpec
 from gpustack_delivery.decisions.prefetches.budget import PrefetchDemand
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchSpec
 
 # After this long an admitted prefetch is stored, unless another webhook denied it or the client
 # disconnected.

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import parse_qs
 
+from gpustack_delivery.api_types.duration import parse_duration
+from gpustack_delivery.api_types.resources import GROUP, PODS, Json
 from gpustack_delivery.decisions.admission import Denial, Requester
-from gpustack_delivery.vocabulary.duration import parse_duration
-from gpustack_delivery.vocabulary.resources import GROUP, PODS, Json
 
 REVIEW_VERSION: Final = "admission.k8s.io/v1"
 # The default webhook timeout, which the chart also sets.
@@ -18,7 +18,7 @@ _TIMEOUT_SECONDS: Final = 10.0
 _TIMEOUT_SHARE: Final = 0.8
 
 
-class Denied(Exception):
+class DeniedError(Exception):
     """Raised while a mutation is computed, to reject the admission request."""
 
     def __init__(self, *denials: Denial) -> None:

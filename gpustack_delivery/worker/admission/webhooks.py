@@ -19,6 +19,9 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, TypeAlias
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, PODS, Json
 from gpustack_delivery.decisions.admission import (
     BoundPod,
     Denial,
@@ -37,20 +40,17 @@ from gpustack_delivery.decisions.pods.completing import (
     incomplete_volumes,
     name_denial,
 )
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, PODS, Json
 from gpustack_delivery.worker.admission.deletions import deletion_warnings
 from gpustack_delivery.worker.admission.lookups import LookupGroup, Lookups, PendingResult
 from gpustack_delivery.worker.admission.pods import WarmNodes, label_suspect, replace_claims
 from gpustack_delivery.worker.admission.prefetches import PrefetchAdmission
 from gpustack_delivery.worker.admission.reviews import (
     REVIEW_VERSION,
-    Denied,
+    DeniedError,
     Review,
     response_timeout_seconds,
 )
@@ -146,10 +146,10 @@ class Webhooks:
                 patch, warnings = label_suspect(review, self._warm_nodes.prefer(review, lookups))
             elif target == "pods" and self._completes_volumes:
                 patch = self._complete_volumes(review, lookups)
-        except Denied as denied:
+        except DeniedError as denied:
             self._observer.reviewed(target, "denied")
             return _denied(review, denied.denials)
-        except ApiFault as fault:
+        except KubeError as fault:
             refusal = self._lookup_failed(target, fault)
             # A failed preference must never block a Pod. `failurePolicy: Ignore` does not cover an
             # explicit denial, so the Pod has to be allowed here.
@@ -182,7 +182,7 @@ class Webhooks:
             return _refused(400, "BadRequest", message)
         try:
             denials = rule(review, lookups)
-        except ApiFault as fault:
+        except KubeError as fault:
             return self._lookup_failed(target, fault)
         if denials:
             self._observer.reviewed(target, "denied")
@@ -190,7 +190,7 @@ class Webhooks:
         self._observer.reviewed(target, "allowed")
         return {"allowed": True}
 
-    def _lookup_failed(self, target: str, fault: ApiFault) -> Json:
+    def _lookup_failed(self, target: str, fault: KubeError) -> Json:
         _log.warning("a review of %s failed: %s %s", target, fault, fault.detail)
         self._observer.reviewed(target, "failed")
         return _refused(500, "InternalError", f"the worker cannot validate this now: {fault}")
@@ -199,8 +199,8 @@ class Webhooks:
         """Return the patch that fills in the Pod's model volumes that name only their artifact.
 
         Raises:
-            Denied: for all volumes whose artifact cannot be mounted.
-            ApiFault: a lookup failed.
+            DeniedError: for all volumes whose artifact cannot be mounted.
+            KubeError: a lookup failed.
         """
         completing = [
             _start_completion(volume, review.namespace, lookups)
@@ -215,7 +215,7 @@ class Webhooks:
             else:
                 patch += outcome
         if denials:
-            raise Denied(*denials)
+            raise DeniedError(*denials)
         return patch
 
     def _validate_artifact(self, review: Review, lookups: LookupGroup) -> tuple[Denial, ...]:
@@ -261,7 +261,7 @@ def _mounts_images(kube: Kube) -> bool:
     """Return whether the cluster's version supports image volumes; False if unknown."""
     try:
         version = json.loads(kube.get_raw("/version", timeout_seconds=LOOKUP_TIMEOUT_SECONDS))
-    except (ApiFault, ValueError):
+    except (KubeError, ValueError):
         return False
     return mounts_images(version)
 

@@ -11,15 +11,15 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from gpustack_delivery.errors import Conflict, NotFound
-from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     MUTATING_WEBHOOKS,
     VALIDATING_WEBHOOKS,
     Json,
     Resource,
 )
+from gpustack_delivery.errors import ConflictError, NotFoundError
+from gpustack_delivery.kube.informer import Key
+from gpustack_delivery.ports import Kube
 from gpustack_delivery.worker.certificates import bundle_with
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
@@ -44,14 +44,14 @@ def inject_ca_into_webhooks(kube: Kube, name: str, ca_pem: str, of_pods: str = "
     Those are the validating and the mutating one called `name`, and the mutating one `of_pods`.
 
     Raises:
-        ApiFault: one cannot be read or written.
+        KubeError: one cannot be read or written.
     """
     for plural, each in _keys(name, of_pods):
         for left in reversed(range(_ATTEMPTS)):
             try:
                 inject_ca(kube, _CONFIGURATIONS[plural], each, ca_pem)
                 break
-            except Conflict:  # another replica was faster, perhaps with another certificate
+            except ConflictError:  # another replica was faster, perhaps with another certificate
                 if not left:
                     raise
 
@@ -60,7 +60,7 @@ def inject_ca(kube: Kube, resource: Resource, name: str, ca_pem: str) -> None:
     """Add a CA to each `caBundle` of a webhook configuration, if it exists and lacks the CA."""
     try:
         configuration = kube.get(resource, name)
-    except NotFound:
+    except NotFoundError:
         return
     webhooks = configuration.get("webhooks") or []
     updated = [

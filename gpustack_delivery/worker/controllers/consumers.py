@@ -14,6 +14,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from gpustack_delivery.api_types.artifact import RESOLVED, ModelArtifact
+from gpustack_delivery.api_types.conditions import FALSE, find
+from gpustack_delivery.api_types.consumers import (
+    INSTANCES,
+    MODEL_DEPLOYMENTS,
+    ModelVolume,
+)
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import PODS, Json
+from gpustack_delivery.api_types.sources import HubSource
 from gpustack_delivery.decisions.pods.consuming import (
     MountedArtifact,
     PodOwner,
@@ -22,20 +32,16 @@ from gpustack_delivery.decisions.pods.consuming import (
 )
 from gpustack_delivery.decisions.pods.preference import HOSTNAME, holders, usable_copies
 from gpustack_delivery.decisions.settings import DELIVERY_MODE, NODE_DELIVERY
-from gpustack_delivery.errors import AlreadyExists, Conflict, Forbidden, Invalid, NotFound
+from gpustack_delivery.errors import (
+    AlreadyExistsError,
+    ConflictError,
+    ForbiddenError,
+    InvalidError,
+    NotFoundError,
+)
 from gpustack_delivery.kube.controller import Controller
 from gpustack_delivery.kube.events import WARNING, EventRecorder
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.vocabulary.artifact import RESOLVED, ModelArtifact
-from gpustack_delivery.vocabulary.conditions import FALSE, find
-from gpustack_delivery.vocabulary.consumers import (
-    INSTANCES,
-    MODEL_DEPLOYMENTS,
-    ModelVolume,
-)
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import PODS, Json
-from gpustack_delivery.vocabulary.sources import HubSource
 from gpustack_delivery.worker.controllers import ControllerContext
 from gpustack_delivery.worker.informers import ConsumerPod
 
@@ -147,7 +153,7 @@ class Consumers:
         for name, pod in pods.items():
             ended = plan.is_deployment and pod.ended
             if (name not in plan.templates or ended) and not pod.metadata.terminating:
-                with suppress(NotFound, Conflict):  # already deleted or replaced
+                with suppress(NotFoundError, ConflictError):  # already deleted or replaced
                     self._kube.delete(PODS, name, pod.metadata.namespace, uid=pod.metadata.uid)
         missing = plan.templates.keys() - pods.keys()
         if not missing:
@@ -161,9 +167,9 @@ class Consumers:
             body = render(plan.owner, name, plan.templates[name], mounts, hostnames)
             try:
                 self._kube.create(PODS, body, plan.owner.metadata.namespace)
-            except AlreadyExists:
+            except AlreadyExistsError:
                 requeue = _RETRY_SECONDS  # not in the cache yet, or not ours
-            except (Invalid, Forbidden) as fault:
+            except (InvalidError, ForbiddenError) as fault:
                 message = f"the Pod {name} is refused: {fault.detail or fault}"
                 self._warn(plan.owner, "FailedCreate", message)
                 raise

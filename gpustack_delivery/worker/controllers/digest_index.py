@@ -9,8 +9,8 @@ import threading
 from collections.abc import Callable
 from typing import TypeAlias
 
+from gpustack_delivery.api_types.node_store import ModelEntry, NodeModelStore
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.vocabulary.node_store import ModelEntry, NodeModelStore
 from gpustack_delivery.worker.informers import Informers
 
 Listener: TypeAlias = Callable[[str, ModelEntry | None, ModelEntry | None], None]

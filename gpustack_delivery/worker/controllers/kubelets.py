@@ -19,11 +19,11 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import quote
 
+from gpustack_delivery.api_types.node_store import KubeletThresholds
 from gpustack_delivery.decisions.node.capacity import earliest
 from gpustack_delivery.decisions.node.configuration import read_thresholds
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.vocabulary.node_store import KubeletThresholds
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 # How often each kubelet's configuration is read (NS-OWN-06).
@@ -106,14 +106,14 @@ class Kubelets(Reconciler):
             configz = json.loads(self._configz(node))
             soft = read_thresholds(configz, "evictionSoft")
             return ThresholdReading(read_thresholds(configz), soft), READ_SECONDS
-        except (ApiFault, ValueError, RecursionError) as error:
+        except (KubeError, ValueError, RecursionError) as error:
             _log.info("the kubelet of %s cannot be read: %s", node, type(error).__name__)
             return last or ThresholdReading(None), RETRY_SECONDS
 
     def _configz(self, node: str) -> bytes:
         server = self._address(node)
         if server:
-            with suppress(ApiFault):
+            with suppress(KubeError):
                 return self._kube.get_raw(
                     "/configz", timeout_seconds=TIMEOUT_SECONDS, server=server
                 )

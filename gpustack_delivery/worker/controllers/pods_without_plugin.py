@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import PODS
+from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.decisions.pods.volumes import used_model_volumes
 from gpustack_delivery.kube.events import WARNING
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import list_all
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import PODS
-from gpustack_delivery.vocabulary.wire import optional_time
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 ABSENT_SECONDS: Final = 60.0

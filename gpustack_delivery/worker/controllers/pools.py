@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import threading
 
+from gpustack_delivery.api_types.stores import ModelStore
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.vocabulary.stores import ModelStore
 from gpustack_delivery.worker.informers import Informers, NodeFacts
 
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from gpustack_delivery.api_types.resources import PODS
 from gpustack_delivery.decisions.health import mountable_models
 from gpustack_delivery.decisions.pods.pulling import PullPod, StartingPod
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
-from gpustack_delivery.errors import AlreadyExists, Forbidden, Invalid, NotFound
+from gpustack_delivery.errors import AlreadyExistsError, ForbiddenError, InvalidError, NotFoundError
 from gpustack_delivery.kube.events import NORMAL, WARNING
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.vocabulary.resources import PODS
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 
@@ -74,9 +74,9 @@ class PullPods(Reconciler):
 
     def _create(self, pod: StartingPod) -> None:
         try:
-            with suppress(AlreadyExists):
+            with suppress(AlreadyExistsError):
                 self._kube.create(PODS, pod.pull_pod(), pod.metadata.namespace)
-        except (Forbidden, Invalid) as refusal:
+        except (ForbiddenError, InvalidError) as refusal:
             self._report(pod, refusal.detail or str(refusal))
 
     def _delete(self, pull: PullPod) -> bool:
@@ -86,7 +86,7 @@ class PullPods(Reconciler):
             return False
         try:
             self._kube.delete(PODS, own.name, own.namespace, uid=own.uid)
-        except NotFound:
+        except NotFoundError:
             return False
         return True
 

@@ -18,27 +18,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from gpustack_delivery.causes import OF_ARTIFACT, with_remedy
-from gpustack_delivery.decisions.addresses import object_name_problem
-from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
-from gpustack_delivery.decisions.artifacts.retry_delays import retry_delay
-from gpustack_delivery.decisions.artifacts.role_grants import bound_roles, is_granted
-from gpustack_delivery.errors import (
-    ApiFault,
-    ConfigurationFault,
-    Forbidden,
-    HubFault,
-    Invalid,
-    NotFound,
-    ResolutionReason,
-)
-from gpustack_delivery.kube.events import WARNING
-from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.kube.objects import get_or_none, list_all
-from gpustack_delivery.redaction import Token
-from gpustack_delivery.sources.hub_timeouts import HubTimeouts
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import (
     CLUSTER_ROLES,
     ROLE_BINDINGS,
     ROLES,
@@ -46,8 +27,27 @@ from gpustack_delivery.vocabulary.resources import (
     SERVICE_ACCOUNTS,
     Json,
 )
-from gpustack_delivery.vocabulary.sources import roles
-from gpustack_delivery.vocabulary.sources.roles import RoleRequest, RoleSecret
+from gpustack_delivery.api_types.sources import roles
+from gpustack_delivery.api_types.sources.roles import RoleRequest, RoleSecret
+from gpustack_delivery.causes import OF_ARTIFACT, with_remedy
+from gpustack_delivery.decisions.addresses import object_name_problem
+from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
+from gpustack_delivery.decisions.artifacts.retry_delays import retry_delay
+from gpustack_delivery.decisions.artifacts.role_grants import bound_roles, is_granted
+from gpustack_delivery.errors import (
+    ConfigurationError,
+    ForbiddenError,
+    InvalidError,
+    KubeError,
+    NotFoundError,
+    ResolutionReason,
+    SourceError,
+)
+from gpustack_delivery.kube.events import WARNING
+from gpustack_delivery.kube.informer import Key
+from gpustack_delivery.kube.objects import get_or_none, list_all
+from gpustack_delivery.redaction import Token
+from gpustack_delivery.sources.hub_timeouts import HubTimeouts
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.hubs import Hubs
 from gpustack_delivery.worker.informers import SecretFacts
@@ -172,7 +172,7 @@ class RoleKeys(Reconciler):
             return facts.role
         try:  # its namespace or its type may not be watched
             return RoleSecret.from_wire(get_or_none(self._kube, SECRETS, name, namespace) or {})
-        except Forbidden:
+        except ForbiddenError:
             return None  # the artifact's status reports the missing permission
 
     def _renew(self, key: Key, secret: RoleSecret) -> StepFailure | None:
@@ -195,14 +195,14 @@ class RoleKeys(Reconciler):
             else:
                 self._fill(key, secret)
                 return None
-        except (ApiFault, ConfigurationFault) as fault:
+        except (KubeError, ConfigurationError) as fault:
             message = str(fault)
             if _is_refusal(fault):
                 message += "; the ServiceAccount must exist, and the Secret must not be immutable"
             else:
                 reason = ResolutionReason.SOURCE_UNAVAILABLE
                 answered = False
-        except HubFault as fault:
+        except SourceError as fault:
             reason = fault.reason
             answered = fault.answered
             message = with_remedy(fault.with_host(), fault.cause, OF_ARTIFACT)
@@ -224,8 +224,8 @@ class RoleKeys(Reconciler):
         try:
             return is_granted(account, secret, self._bound_roles(namespace))
         # Only an administrator can fix the worker's own permissions, so this must not revoke.
-        except Forbidden as fault:
-            raise ConfigurationFault(
+        except ForbiddenError as fault:
+            raise ConfigurationError(
                 f"{fault}; an administrator lets the worker list roles, clusterroles and "
                 "rolebindings, as the chart does"
             ) from None
@@ -264,7 +264,7 @@ def _is_refusal(fault: Exception) -> bool:
 
     A 401 concerns the worker's own credentials, and an error without a reason comes from a proxy.
     """
-    if not isinstance(fault, Forbidden | NotFound | Invalid):
+    if not isinstance(fault, ForbiddenError | NotFoundError | InvalidError):
         return False
     return bool(fault.reason) and fault.code != 401
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
+from gpustack_delivery.api_types.conditions import holds
+from gpustack_delivery.api_types.node_store import READY
+from gpustack_delivery.api_types.resources import NODES
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.vocabulary.conditions import holds
-from gpustack_delivery.vocabulary.node_store import READY
-from gpustack_delivery.vocabulary.resources import NODES
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 _log = logging.getLogger(__name__)

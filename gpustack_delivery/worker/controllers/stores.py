@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from gpustack_delivery.api_types.node_store import NodeModelStore, NodeStoreSpec
+from gpustack_delivery.api_types.resources import MODEL_STORES
+from gpustack_delivery.api_types.stores import ModelStore
 from gpustack_delivery.decisions.prefetches.pooling import PoolNode, describe, has_overrides
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import apply_status
-from gpustack_delivery.vocabulary.node_store import NodeModelStore, NodeStoreSpec
-from gpustack_delivery.vocabulary.resources import MODEL_STORES
-from gpustack_delivery.vocabulary.stores import ModelStore
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.controllers.pools import Pools, affects_pools
 from gpustack_delivery.worker.informers import NodeFacts

@@ -6,9 +6,9 @@ repeats the Event, so it does not expire during a crash loop.
 
 from __future__ import annotations
 
+from gpustack_delivery.api_types.resources import PODS
 from gpustack_delivery.kube.events import WARNING
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.vocabulary.resources import PODS
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
 

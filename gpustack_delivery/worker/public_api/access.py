@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.api_types.resources import SUBJECT_ACCESS_REVIEWS
+from gpustack_delivery.api_types.wire import present
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.ports import ApiForwarder, ForwardedRequest
-from gpustack_delivery.vocabulary.resources import SUBJECT_ACCESS_REVIEWS
-from gpustack_delivery.vocabulary.wire import present
 from gpustack_delivery.worker.public_api.front_proxy import AuthenticatedUser
 from gpustack_delivery.worker.public_api.statuses import StatusError
 
@@ -83,7 +83,7 @@ class AccessReviewer:
         try:
             reply = self._forwarder.forward(forwarded, timeout_seconds=REVIEW_SECONDS)
             raw = reply.read()
-        except ApiFault as fault:
+        except KubeError as fault:
             raise _review_failed() from fault
         if reply.status >= 300:
             raise _review_failed()

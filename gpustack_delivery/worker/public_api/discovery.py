@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from gpustack_delivery.api_types.resources import GROUP, Json
 from gpustack_delivery.decisions.artifacts.progress import KIND
-from gpustack_delivery.vocabulary.resources import GROUP, Json
 from gpustack_delivery.worker.public_api.targets import PROGRESS, SERVED, VERSION, PublicResource
 
 _CATEGORY: Final = "gpustack"

@@ -11,8 +11,8 @@ import copy
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json, Resource
 from gpustack_delivery.decisions.artifacts.progress import KIND as PROGRESS_KIND
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json, Resource
 from gpustack_delivery.worker.public_api.targets import (
     PROGRESS,
     SERVED,

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 from urllib.parse import unquote
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.httpd import Headers, Request
-from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api.statuses import StatusError
 
 CONFIG_MAP: Final = "extension-apiserver-authentication"
@@ -51,13 +51,13 @@ class FrontProxy:
         """Read the front proxy's CA, names and headers from `extension-apiserver-authentication`.
 
         Raises:
-            ConfigurationFault: the API server has no aggregation layer configured.
+            ConfigurationError: the API server has no aggregation layer configured.
         """
         data = config_map.get("data") or {}
         ca_pem = data.get("requestheader-client-ca-file", "")
         users = _names(data, "requestheader-username-headers")
         if not ca_pem or not users:
-            raise ConfigurationFault(
+            raise ConfigurationError(
                 f"the ConfigMap {CONFIG_MAP_NAMESPACE}/{CONFIG_MAP} names no request-header CA: "
                 "start the API server with --requestheader-client-ca-file and its companions"
             )
@@ -115,7 +115,7 @@ def _names(data: Json, key: str) -> tuple[str, ...]:
     except ValueError:
         names = None
     if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-        raise ConfigurationFault(f"{key} in the ConfigMap {CONFIG_MAP} must be a list of names")
+        raise ConfigurationError(f"{key} in the ConfigMap {CONFIG_MAP} must be a list of names")
     return tuple(names)
 
 

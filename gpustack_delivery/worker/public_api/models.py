@@ -15,10 +15,10 @@ from typing import Final
 
 import msgspec
 
+from gpustack_delivery.api_types.resources import STORED_VERSION, Json
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.net.transport import USER_AGENT
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedReply, ForwardedRequest
-from gpustack_delivery.vocabulary.resources import STORED_VERSION, Json
 from gpustack_delivery.worker.public_api.rewriting import (
     APPLY_PATCH,
     delete_options,
@@ -75,7 +75,7 @@ class ModelsApi:
 
         Raises:
             StatusError: the request cannot be forwarded.
-            ApiFault: the API server is unreachable.
+            KubeError: the API server is unreachable.
         """
         wanted = negotiate_format(request.headers.get("Accept") or "")
         layout = None

@@ -15,10 +15,10 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedRequest
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
 from gpustack_delivery.waiting import ClockEvent
 from gpustack_delivery.worker.public_api.documents import documents
 from gpustack_delivery.worker.public_api.statuses import (
@@ -108,9 +108,9 @@ class OpenApi:
             if status == 304 and known.etag:
                 return True
             if status != 200:
-                raise ApiFault(f"the Kubernetes API answered {status}", code=status)
+                raise KubeError(f"the Kubernetes API answered {status}", code=status)
             self._documents = _build_documents(raw, etag or "")
-        except (ApiFault, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
+        except (KubeError, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
             _log.info("OpenAPI of the stored kinds cannot be read now: %s", error)
             return False
         return True

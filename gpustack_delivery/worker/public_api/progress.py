@@ -13,9 +13,19 @@ from typing import Final
 
 import msgspec
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
+from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPod
+from gpustack_delivery.api_types.resources import (
+    GROUP,
+    MODEL_ARTIFACTS,
+    NODE_MODEL_STORES,
+    PODS,
+    Json,
+)
 from gpustack_delivery.decisions.artifacts.progress import measure, no_progress_reason
 from gpustack_delivery.decisions.health import NodeEvidence, judge_node
-from gpustack_delivery.errors import ApiFault, HostFault
+from gpustack_delivery.errors import HostError, KubeError
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.ports import (
@@ -25,16 +35,6 @@ from gpustack_delivery.ports import (
     Kube,
     ListSelection,
     PluginDownloads,
-)
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState, NodeModelStore
-from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PluginPod
-from gpustack_delivery.vocabulary.resources import (
-    GROUP,
-    MODEL_ARTIFACTS,
-    NODE_MODEL_STORES,
-    PODS,
-    Json,
 )
 from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
 
@@ -105,7 +105,7 @@ class ProgressApi:
 
         Raises:
             StatusError: there is no such artifact, or nothing is known of the nodes yet.
-            ApiFault: the API server is unreachable.
+            KubeError: the API server is unreachable.
         """
         artifact = self._artifact(namespace, name)
         if no_progress_reason(artifact):
@@ -128,7 +128,7 @@ class ProgressApi:
         if reply.status == 404:
             raise not_found(GROUP, MODEL_ARTIFACTS.plural, name)
         if reply.status >= 300:
-            raise ApiFault(f"the Kubernetes API answered {reply.status}", code=reply.status)
+            raise KubeError(f"the Kubernetes API answered {reply.status}", code=reply.status)
         return ModelArtifact.from_wire(msgspec.json.decode(raw))
 
     def _entries(self, digest: str) -> dict[str, ModelEntry]:
@@ -172,7 +172,7 @@ class ProgressApi:
                 plugin.address, plugin.secure_port, timeout_seconds=LIVE_SECONDS
             )
             downloads = msgspec.json.decode(raw, type=_Downloads).downloads
-        except (HostFault, msgspec.DecodeError, msgspec.ValidationError) as fault:
+        except (HostError, msgspec.DecodeError, msgspec.ValidationError) as fault:
             _log.info("no live reading of a download: %s", fault)
             return None
         for download in downloads:

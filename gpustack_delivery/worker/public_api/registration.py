@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 from typing import Final
 
+from gpustack_delivery.api_types.resources import Resource
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.vocabulary.resources import Resource
 from gpustack_delivery.worker.certificates import bundle_with
 from gpustack_delivery.worker.public_api.targets import SERVED, VERSION
 
@@ -26,7 +26,7 @@ def inject_ca(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
     """Add a CA to the APIServices of one Service, where they lack it.
 
     Raises:
-        ApiFault: one cannot be read or written now.
+        KubeError: one cannot be read or written now.
     """
     for group in SERVED:
         name = f"{VERSION}.{group}"

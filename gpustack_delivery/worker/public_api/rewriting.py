@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 import yaml
 
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json
 from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
 from gpustack_delivery.worker.public_api.targets import VERSION
 

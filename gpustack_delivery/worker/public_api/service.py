@@ -15,17 +15,17 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from gpustack_delivery.api_types.resources import CONFIG_MAPS
 from gpustack_delivery.errors import (
-    ApiFault,
-    Conflict,
+    ConflictError,
     DeliveryError,
-    Forbidden,
-    Invalid,
-    Unreachable,
+    ForbiddenError,
+    InvalidError,
+    KubeError,
+    UnreachableError,
 )
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
 from gpustack_delivery.ports import ApiForwarder, Clock, Kube, PluginDownloads
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
 from gpustack_delivery.worker.certificates import CertificateSource, ServingCertificate
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.public_api import discovery, targets
@@ -188,7 +188,7 @@ class PublicApi:
             return self._route(request)
         except StatusError as error:
             return status_response(error)
-        except ApiFault as fault:
+        except KubeError as fault:
             _log.warning("the public API cannot answer: %s %s", fault, fault.detail)
             return status_response(_as_status_error(fault))
 
@@ -225,16 +225,16 @@ class PublicApi:
         return self._models.handle(target, request, lambda: self._access.allows(caller, create))
 
 
-def _as_status_error(fault: ApiFault) -> StatusError:
+def _as_status_error(fault: KubeError) -> StatusError:
     """Map a failure of the worker's own API request to the client's error."""
     match fault:
-        case Unreachable():
+        case UnreachableError():
             return unavailable(f"{fault}; try again")
-        case Conflict():
+        case ConflictError():
             return StatusError(409, "Conflict", f"{fault}; read it again")
-        case Invalid():
+        case InvalidError():
             return StatusError(422, "Invalid", fault.detail or str(fault))
-        case Forbidden():
+        case ForbiddenError():
             message = "the worker itself may not do this: apply the RBAC rules of its version"
             return StatusError(500, "InternalError", message)
     return StatusError(500, "InternalError", str(fault))

@@ -12,10 +12,10 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.errors import ApiFault, Gone
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.errors import GoneError, KubeError
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.ports import Clock, Kube, Watch
-from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.settings_edits import read_edit
 from gpustack_delivery.worker.public_api.settings_store import SettingsSecret, SettingsStore
@@ -54,7 +54,7 @@ class SettingsApi:
 
         Raises:
             StatusError: the request is rejected.
-            ApiFault: the API server is unreachable.
+            KubeError: the API server is unreachable.
         """
         wanted = negotiate_format(request.headers.get("Accept") or "")
         if (
@@ -197,10 +197,10 @@ class _SettingsWatchBody:
                     secret = None if change.type == "DELETED" else change.object
                     version = change.object["metadata"]["resourceVersion"]
                     self._queue_changes(self._store.state(secret, version))
-            except Gone:
+            except GoneError:
                 self._changes = iter(())
                 return encode_event("ERROR", _EXPIRED)
-            except ApiFault:
+            except KubeError:
                 raise StopIteration from None
         return self._pending.pop(0)
 

@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.httpd import Request
-from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, decode_body, media_type
 from gpustack_delivery.worker.public_api.settings_store import Edit

@@ -12,6 +12,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from gpustack_delivery.api_types.node_store import ca_bundle_problem
+from gpustack_delivery.api_types.resources import (
+    CONFIG_MAPS,
+    CSI_DRIVERS,
+    DRIVER_NAME,
+    SECRETS,
+    Json,
+)
 from gpustack_delivery.decisions.kept_settings import (
     KEPT_WITHOUT_A_KEY,
     LOSS_REMEDY,
@@ -34,17 +42,9 @@ from gpustack_delivery.decisions.settings import (
     effective,
     read_unknown_seeds,
 )
-from gpustack_delivery.errors import AlreadyExists, ApiFault, Conflict, NotFound
+from gpustack_delivery.errors import AlreadyExistsError, ConflictError, KubeError, NotFoundError
 from gpustack_delivery.kube.objects import get_or_none, list_pages
 from gpustack_delivery.ports import Kube, ListSelection
-from gpustack_delivery.vocabulary.node_store import ca_bundle_problem
-from gpustack_delivery.vocabulary.resources import (
-    CONFIG_MAPS,
-    CSI_DRIVERS,
-    DRIVER_NAME,
-    SECRETS,
-    Json,
-)
 from gpustack_delivery.worker.idle_settings import idle_settings
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
@@ -108,7 +108,7 @@ class SettingsStore:
         """Read the Settings' Secret, and the worker's backup of its values.
 
         Raises:
-            ApiFault: the API request failed.
+            KubeError: the API request failed.
         """
         pages = list(list_pages(self._kube, self.selection))
         secret = next((one for page in pages for one in page.items), None)
@@ -118,7 +118,7 @@ class SettingsStore:
         """Combine the Settings' Secret with the worker's backup, which keeps lost values in force.
 
         Raises:
-            ApiFault: the API request failed.
+            KubeError: the API request failed.
         """
         stored = StoredSettings.from_wire(secret)
         kept = in_force(stored, read_kept(self._kube, self._configuration), self._environment).kept
@@ -181,7 +181,7 @@ class SettingsStore:
 
         Raises:
             StatusError: there is no such Setting, the value is bad, or the version is old.
-            ApiFault: the API request failed.
+            KubeError: the API request failed.
         """
         for _ in range(_ATTEMPTS):
             current = self.read()
@@ -191,7 +191,7 @@ class SettingsStore:
             if not edit.dry_run:
                 try:
                     secret = self._write(edit.name, after.get(edit.name), current)
-                except (Conflict, AlreadyExists, NotFound):
+                except (ConflictError, AlreadyExistsError, NotFoundError):
                     continue  # a concurrent write: read and validate again
                 version = secret["metadata"]["resourceVersion"]
             stored = replace(current.stored, values=after, reset=frozenset({edit.name}))
@@ -210,7 +210,7 @@ class SettingsStore:
             return ca_bundle_problem(
                 name, get_or_none(self._kube, CONFIG_MAPS, name, self.namespace)
             )
-        except ApiFault:
+        except KubeError:
             return None
 
     def _validate(self, edit: Edit, current: SettingsSecret) -> None:

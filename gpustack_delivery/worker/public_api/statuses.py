@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.httpd import Response
-from gpustack_delivery.vocabulary.resources import Json
 
 JSON: Final = [("Content-Type", "application/json")]
 

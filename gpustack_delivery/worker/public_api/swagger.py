@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from gpustack_delivery.vocabulary.resources import Json
+from gpustack_delivery.api_types.resources import Json
 
 _V3_PREFIX: Final = "#/components/schemas/"
 _V2_PREFIX: Final = "#/definitions/"

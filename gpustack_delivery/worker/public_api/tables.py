@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
+from gpustack_delivery.api_types.artifact import read_signers, signer_name
+from gpustack_delivery.api_types.conditions import find, read_conditions
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.decisions.node.reporting import format_size
-from gpustack_delivery.vocabulary.artifact import read_signers, signer_name
-from gpustack_delivery.vocabulary.conditions import find, read_conditions
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
-from gpustack_delivery.vocabulary.wire import optional_time
 from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
 
 _TABLE_VERSION: Final = "meta.k8s.io/v1"

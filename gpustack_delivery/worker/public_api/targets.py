@@ -13,9 +13,9 @@ from enum import Enum
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlencode
 
+from gpustack_delivery.api_types.resources import GROUP, Resource
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.httpd import Request
-from gpustack_delivery.vocabulary.resources import GROUP, Resource
 from gpustack_delivery.worker.public_api.access import RequestedAccess
 from gpustack_delivery.worker.public_api.statuses import StatusError, no_such_path, wrong_method
 

@@ -13,9 +13,9 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.errors import ApiFault, ReadTimeout, Unreachable
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.errors import KubeError, ReadTimeoutError, UnreachableError
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedReply, ForwardedRequest
-from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api.rewriting import published
 from gpustack_delivery.worker.public_api.targets import RequestTarget
 
@@ -54,7 +54,7 @@ class UpstreamWatch:
         self._until = clock.monotonic() + (target.timeout_seconds or _DEFAULT_TIMEOUT_SECONDS)
 
     def open(self) -> ForwardedReply:
-        """Send the client's watch request. Raises ApiFault if there is no response."""
+        """Send the client's watch request. Raises KubeError if there is no response."""
         return self._request(self._target.query_without(*self._hidden))
 
     def reopen(self, version: str) -> ForwardedReply | None:
@@ -63,7 +63,7 @@ class UpstreamWatch:
         With "", the watch starts where the client's original request did.
 
         Raises:
-            ApiFault: the request failed.
+            KubeError: the request failed.
         """
         left = self._until - self._clock.monotonic()
         if left <= 0:
@@ -76,7 +76,7 @@ class UpstreamWatch:
         reply = self._request(f"{self._target.query_without(*hidden)}&{added}")
         if reply.status >= 300:
             reply.close()
-            raise Unreachable(f"the API server answers {reply.status}", code=reply.status)
+            raise UnreachableError(f"the API server answers {reply.status}", code=reply.status)
         return reply
 
     def _request(self, query: str) -> ForwardedReply:
@@ -127,7 +127,7 @@ class PublicWatchBody:
                 kind = event["type"]
                 body = event["object"]
                 self._track_version((body.get("metadata") or {}).get("resourceVersion", ""))
-            except (ApiFault, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
+            except (KubeError, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
                 _log.info("a proxied watch failed: %s", error)
                 raise StopIteration from None
             if kind != BOOKMARK or self._bookmarks:
@@ -139,11 +139,11 @@ class PublicWatchBody:
         self._reply.close()
 
     def _line(self) -> bytes:
-        """Return the next line of the stored version's watch. Raises StopIteration, ApiFault."""
+        """Return the next line of the stored version's watch. Raises StopIteration, KubeError."""
         while True:
             try:
                 return next(self._lines)
-            except ReadTimeout:
+            except ReadTimeoutError:
                 reply = self._upstream.reopen(self._version)
             if reply is None:
                 raise StopIteration

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from emulator.hubs import HuggingFaceHub
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
 from tests.cluster.cluster import NAMESPACE, Cluster, resolved
 from tests.cluster.config import ProgramFailed
 from tests.cluster.pods import hashes, pod, warnings

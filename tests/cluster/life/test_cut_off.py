@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from gpustack_delivery.vocabulary.plugin_pods import PluginPod
-from gpustack_delivery.vocabulary.resources import GROUP
+from gpustack_delivery.api_types.plugin_pods import PluginPod
+from gpustack_delivery.api_types.resources import GROUP
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, Cluster, resolved
 from tests.cluster.life.test_doctor import READ, Operator

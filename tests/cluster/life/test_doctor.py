@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, GROUP
+from gpustack_delivery.api_types.resources import DRIVER_NAME, GROUP
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, resolved
 from tests.cluster.conftest import ROOT
 from tests.cluster.pods import hashes, named_pod, plain_pod

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
+from gpustack_delivery.api_types.sources.purposes import SEND_TO
 from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, DOWNLOAD_CONCURRENCY
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION
-from gpustack_delivery.vocabulary.sources.purposes import SEND_TO
 from tests.azurite import ACCOUNT, azurite
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, install, resolved
 from tests.cluster.config import ProgramFailed

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.vocabulary.resources import GROUP
+from gpustack_delivery.api_types.resources import GROUP
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, install, resolved
 from tests.cluster.conftest import ROOT, images

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from gpustack_delivery.api_types.resources import DRIVER_NAME, GROUP, STORED_VERSION
 from gpustack_delivery.decisions.settings import SECRET_NAME, SIGNATURE_POLICY
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, GROUP, STORED_VERSION
 from tests import progress
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, resolved

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from gpustack_delivery.vocabulary.resources import GROUP
+from gpustack_delivery.api_types.resources import GROUP
 from tests.cluster import nodes
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, install, resolved
 from tests.cluster.conftest import ROOT, images

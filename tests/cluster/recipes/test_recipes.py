@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS, WARMUP_IMAGE
-from gpustack_delivery.vocabulary.resources import Json
 from spec_tests.targets.loopback import free_port
 from tests import servers
 from tests.azurite import ACCOUNT, azurite

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS
-from gpustack_delivery.vocabulary.resources import GROUP, STORED_VERSION, Json
-from gpustack_delivery.vocabulary.sources import HubKind
 from tests import servers
 from tests.cluster.cluster import Cluster, resolved
 from tests.cluster.config import ProgramFailed

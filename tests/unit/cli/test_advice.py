@@ -10,9 +10,9 @@ import pytest
 
 from emulator.hubs import HuggingFaceHub, Status
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.terminal import write_data
-from gpustack_delivery.vocabulary.patterns import Patterns
 
 GGUF = ["m-F16.gguf", "m-BF16.gguf", "m-q6_k.gguf", "m-q6_k_l.gguf", "a [1].gguf"]
 FOLDER = ["Q8_0/m-Q8_0-00001-of-00002.gguf", "Q8_0/m-Q8_0-00002-of-00002.gguf"]

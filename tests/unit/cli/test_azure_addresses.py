@@ -9,7 +9,7 @@ import pytest
 from gpustack_delivery.cli.source_urls import read_source_url
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.endpoints import read_endpoints
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 
 ACCOUNT = "https://acme.blob.core.windows.net"
 MEMBER = {"account": "acme", "container": "models", "prefix": "a b/v1"}
@@ -48,7 +48,7 @@ def test_a_command_takes_the_address_as_it_is(address: str) -> None:
 def test_a_command_says_how_to_correct_an_address(
     address: str, environment: dict[str, str], said: str
 ) -> None:
-    with pytest.raises(ConfigurationFault, match=said) as caught:
+    with pytest.raises(ConfigurationError, match=said) as caught:
         read_source_url(address, "", environment)
     assert "dummy" not in str(caught.value)
 

@@ -10,7 +10,7 @@ import pytest
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli.doctor.finding import check
 from gpustack_delivery.cli.doctor.node import _kubelet
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.store.planning import effective_watermarks
 from tests.unit.host.test_paths import fail
 
@@ -34,5 +34,5 @@ def test_doctor_advises_root_if_kubelets_folder_is_unreadable(tmp_path, monkeypa
 
 def test_no_watermarks_are_guessed_without_kubelets_directory(tmp_path, monkeypatch):
     fail(monkeypatch, "stat", tmp_path, errno.EACCES)
-    with pytest.raises(HostFault, match="kubelet's directory cannot be read: Permission denied"):
+    with pytest.raises(HostError, match="kubelet's directory cannot be read: Permission denied"):
         effective_watermarks(Mock(), Mock(), tmp_path, tmp_path / "cache")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.artifact import FINALIZER
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
 from gpustack_delivery.cli import cluster_flags
-from gpustack_delivery.vocabulary.artifact import FINALIZER
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from tests.unit.emulated_kube import EmulatedKube
 
 

@@ -10,19 +10,19 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.cli import gc as gc_command
-from gpustack_delivery.errors import AttemptFault
-from gpustack_delivery.node.collector import FixedNeed
-from gpustack_delivery.ports import FilesystemUsage
-from gpustack_delivery.store import files
-from gpustack_delivery.store.layout import CacheRoot
-from gpustack_delivery.store.planning import CollectionInputs, effective_watermarks, plan
-from gpustack_delivery.vocabulary.node_store import (
+from gpustack_delivery.api_types.node_store import (
     DownloadLimits,
     HubAccess,
     NodeStoreSpec,
     Watermarks,
 )
+from gpustack_delivery.cli import gc as gc_command
+from gpustack_delivery.errors import AttemptError
+from gpustack_delivery.node.collector import FixedNeed
+from gpustack_delivery.ports import FilesystemUsage
+from gpustack_delivery.store import files
+from gpustack_delivery.store.layout import CacheRoot
+from gpustack_delivery.store.planning import CollectionInputs, effective_watermarks, plan
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
 from tests.unit.node.fake_hub import manifest_of
@@ -102,7 +102,7 @@ def test_a_partial_that_blocks_the_disk_is_named_and_removed(
         assert main([*flags, digest]) == 1
         assert f"keep   {digest} partial download" in capsys.readouterr().out
     node.disk.used_bytes = 8192
-    with pytest.raises(AttemptFault, match=r"8\.0 KiB of unfinished .* gc --remove-partials`"):
+    with pytest.raises(AttemptError, match=r"8\.0 KiB of unfinished .* gc --remove-partials`"):
         node.plugin._collector.reserve("other", FixedNeed(node.disk.total_bytes * 3 // 4))
     assert main([*flags, digest]) == 0
     assert capsys.readouterr().out.endswith("8.0 KiB freed\n")

@@ -13,13 +13,13 @@ import responses
 import yaml
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.cli import revisions
 from gpustack_delivery.httpd.certificates import Authority
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.folders import read_folder
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.patterns import Patterns
-from gpustack_delivery.vocabulary.sources import HubKind
 from tests.unit.fakes import refusing_address
 from tests.unit.worker.fake_hub import FakeHub
 
@@ -296,7 +296,7 @@ def test_machine_readable_output(tmp_path: Path, capsys: pytest.CaptureFixture[s
 def test_a_folder_with_too_many_files_gets_no_digest(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("gpustack_delivery.vocabulary.patterns.MAX_FILES", 2)
+    monkeypatch.setattr("gpustack_delivery.api_types.patterns.MAX_FILES", 2)
     for name in "abc":
         (tmp_path / name).write_text(name)
     assert main(["manifest", str(tmp_path)]) == 1

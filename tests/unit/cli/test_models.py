@@ -11,12 +11,12 @@ import pytest
 import yaml
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.node_store import NodeModelStore
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.cli.models import _Tables
 from gpustack_delivery.decisions.inventory import NodeCopy, by_model, by_node
 from gpustack_delivery.host.linux import SystemClock
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
-from gpustack_delivery.vocabulary.wire import format_time
 from tests.unit.cli.team import add_pod, add_prefetch, tenant
 from tests.unit.installed.installation import API, Installation, installed
 

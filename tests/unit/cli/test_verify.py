@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.store.layout import LAYOUT
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from tests.unit.node.harness import NodeHarness
 
 FILES = {"config.json": b"{}", "w/model.bin": bytes(range(256)) * 16, "w/empty": b""}

@@ -8,10 +8,10 @@ import pytest
 import yaml
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
 from gpustack_delivery.cli import cluster_flags
 from gpustack_delivery.cli.volume import find_mountable
-from gpustack_delivery.errors import ConfigurationFault
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
+from gpustack_delivery.errors import ConfigurationError
 from tests.unit.emulated_kube import EmulatedKube
 
 DIGEST = "sha256:" + "12" * 32
@@ -60,9 +60,9 @@ def test_prints_the_volume(
 
 def test_a_missing_or_unresolved_artifact_is_an_error() -> None:
     kube = cluster(REFUSED)
-    with pytest.raises(ConfigurationFault, match=r"AccessDenied: no right$"):
+    with pytest.raises(ConfigurationError, match=r"AccessDenied: no right$"):
         find_mountable(kube, "team-a", "tiny")
-    with pytest.raises(ConfigurationFault, match="no ModelArtifact other"):
+    with pytest.raises(ConfigurationError, match="no ModelArtifact other"):
         find_mountable(kube, "team-a", "other")
 
 

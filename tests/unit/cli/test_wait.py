@@ -12,13 +12,13 @@ import pytest
 from emulator.clock import ManualClock
 from emulator.hubs import Stall
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.resources import DRIVER_NAME, EVENTS, MODEL_ARTIFACTS, PODS
 from gpustack_delivery.cli import wait
 from gpustack_delivery.cli.commands import load
 from gpustack_delivery.cli.wait.display import open_display
 from gpustack_delivery.cli.wait.observing import Observation, Poller, Target
 from gpustack_delivery.decisions.readiness import Stage
-from gpustack_delivery.errors import Forbidden
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, EVENTS, MODEL_ARTIFACTS, PODS
+from gpustack_delivery.errors import ForbiddenError
 from tests.unit.cli.team import add_pod, add_prefetch, tenant
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.installed.installation import API, Installation, installed
@@ -194,7 +194,7 @@ def test_a_refusal_long_after_the_artifact_resolved_is_shown(refusal: str) -> No
 @pytest.mark.parametrize("refusal", REFUSALS)
 def test_a_refusal_is_shown_to_a_user_who_may_not_read_artifacts(refusal: str) -> None:
     kube = EmulatedKube()
-    kube.failing["get modelartifacts"] = Forbidden("forbidden", code=403)
+    kube.failing["get modelartifacts"] = ForbiddenError("forbidden", code=403)
     assert text_after_refusal(kube, refusal) == refusal
 
 
@@ -228,7 +228,7 @@ def test_a_sub_path_that_the_model_lacks_ends_the_wait() -> None:
 
 def test_many_pods_share_one_list_of_events() -> None:
     kube = EmulatedKube()
-    kube.failing["get modelartifacts"] = Forbidden("forbidden", code=403)
+    kube.failing["get modelartifacts"] = ForbiddenError("forbidden", code=403)
     for name in "abc":
         about = {"kind": "Pod", "uid": waiting_pod(kube, name, {"reason": "ContainerCreating"})}
         event = {"metadata": {"name": name, "namespace": "team-a"}, "involvedObject": about}
@@ -240,7 +240,7 @@ def test_many_pods_share_one_list_of_events() -> None:
 def test_a_pod_whose_sub_path_a_rollout_corrects_does_not_end_the_wait() -> None:
     """A Deployment keeps the old Pod until the new one is ready."""
     kube = EmulatedKube()
-    kube.failing["get modelartifacts"] = Forbidden("forbidden", code=403)
+    kube.failing["get modelartifacts"] = ForbiddenError("forbidden", code=403)
     owned = {"ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "a"}]}
     poller = Poller(kube, "team-a", [], "app=a", 0)
     waiting_pod(kube, "a", NO_SUB_PATH, creationTimestamp="2026-01-01T00:00:00Z", **owned)

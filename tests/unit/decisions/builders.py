@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState
+from gpustack_delivery.api_types.prefetch import ModelPrefetch
 from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod, WarmUpTemplate
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
-from gpustack_delivery.vocabulary.prefetch import ModelPrefetch
 
 DIGEST = "sha256:" + "a1" * 32
 OTHER = "sha256:" + "b2" * 32

@@ -5,6 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from gpustack_delivery.api_types.artifact import (
+    DEGRADED,
+    RESOLVED,
+    ModelArtifact,
+    Resolved,
+)
+from gpustack_delivery.api_types.conditions import find
 from gpustack_delivery.decisions.artifacts.outcomes import (
     Outcome,
     ResolvedRevision,
@@ -20,13 +27,6 @@ from gpustack_delivery.decisions.artifacts.resolution import (
     plan,
 )
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import (
-    DEGRADED,
-    RESOLVED,
-    ModelArtifact,
-    Resolved,
-)
-from gpustack_delivery.vocabulary.conditions import find
 
 DAY = 86400.0
 DIGEST = "sha256:" + "a" * 64

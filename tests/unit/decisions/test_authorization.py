@@ -7,17 +7,7 @@ from pathlib import PurePosixPath
 
 import pytest
 
-from gpustack_delivery.decisions.authorization import (
-    AccessType,
-    KubeletDirectory,
-    MountRequest,
-    authorize,
-    check_required_fields,
-    is_about_artifact,
-    is_under,
-)
-from gpustack_delivery.errors import Malformed, Refused
-from gpustack_delivery.vocabulary.artifact import (
+from gpustack_delivery.api_types.artifact import (
     ArtifactSpec,
     ArtifactStatus,
     ClaimSource,
@@ -27,10 +17,20 @@ from gpustack_delivery.vocabulary.artifact import (
     Resolved,
     Source,
 )
-from gpustack_delivery.vocabulary.conditions import Condition
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.patterns import Patterns
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
+from gpustack_delivery.api_types.conditions import Condition
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.decisions.authorization import (
+    AccessType,
+    KubeletDirectory,
+    MountRequest,
+    authorize,
+    check_required_fields,
+    is_about_artifact,
+    is_under,
+)
+from gpustack_delivery.errors import MalformedError, RefusedError
 
 DIGEST = "sha256:" + "ab" * 32
 TARGET = "/var/lib/kubelet/pods/u1/volumes/kubernetes.io~csi/v/mount"
@@ -92,7 +92,7 @@ def test_a_request_that_keeps_every_rule_is_granted() -> None:
 def test_a_request_without_a_required_csi_field_is_malformed(
     change: dict[str, object], missing: str
 ) -> None:
-    with pytest.raises(Malformed, match=missing):
+    with pytest.raises(MalformedError, match=missing):
         check_required_fields(replace(REQUEST, **change))  # type: ignore[arg-type]
 
 
@@ -124,7 +124,7 @@ def test_a_request_without_a_required_csi_field_is_malformed(
     ],
 )
 def test_each_volume_rule_is_enforced(change: dict[str, object], rule: str) -> None:
-    with pytest.raises(Refused, match=rule):
+    with pytest.raises(RefusedError, match=rule):
         authorize(replace(REQUEST, **change), KUBELET, artifact())  # type: ignore[arg-type]
 
 
@@ -143,7 +143,7 @@ def test_each_volume_rule_is_enforced(change: dict[str, object], rule: str) -> N
     ],
 )
 def test_each_artifact_rule_is_enforced(found: ModelArtifact | None, rule: str) -> None:
-    with pytest.raises(Refused, match=rule):
+    with pytest.raises(RefusedError, match=rule):
         authorize(REQUEST, KUBELET, found)
 
 
@@ -159,7 +159,7 @@ def test_a_grant_says_whether_the_worker_sees_an_outage(reason: str, *, in_outag
 
 
 def test_an_empty_digest_never_matches_an_empty_digest() -> None:
-    with pytest.raises(Refused, match="manifestDigest"):
+    with pytest.raises(RefusedError, match="manifestDigest"):
         authorize(replace(REQUEST, manifest_digest=""), KUBELET, artifact(digest=""))
 
 
@@ -193,7 +193,7 @@ def test_is_under_needs_an_absolute_path_that_stays_below_the_folder(
 @pytest.mark.parametrize("by_name", [False, True])
 def test_an_artifact_without_a_digest_is_refused_in_both_volume_forms(*, by_name: bool) -> None:
     request = replace(REQUEST, manifest_digest="", by_name=by_name)
-    with pytest.raises(Refused, match="the volume has none"):
+    with pytest.raises(RefusedError, match="the volume has none"):
         authorize(request, KUBELET, artifact(digest=""))
 
 
@@ -211,12 +211,12 @@ def test_an_artifact_without_a_digest_is_refused_in_both_volume_forms(*, by_name
 def test_every_refusal_of_an_artifact_is_recognized_by_its_message(
     mount: MountRequest, found: ModelArtifact | None
 ) -> None:
-    with pytest.raises(Refused) as raised:
+    with pytest.raises(RefusedError) as raised:
         authorize(mount, KUBELET, found)
     assert is_about_artifact(str(raised.value))
 
 
 def test_a_refusal_of_the_volume_is_not_attributed_to_the_artifact() -> None:
-    with pytest.raises(Refused) as raised:
+    with pytest.raises(RefusedError) as raised:
         authorize(replace(REQUEST, ephemeral=False), KUBELET, artifact())
     assert not is_about_artifact(str(raised.value))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.decisions.artifacts.contents import describe_contents
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 
 
 def describe(*paths, size_bytes=1000):

@@ -7,6 +7,7 @@ from itertools import product
 
 import pytest
 
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.kept_settings import (
     PROTECTIONS,
@@ -15,7 +16,6 @@ from gpustack_delivery.decisions.kept_settings import (
     in_force,
 )
 from gpustack_delivery.decisions.settings import check, effective
-from gpustack_delivery.vocabulary.sources import HubKind
 
 CA = settings.CA_BUNDLE.name
 HIGH = settings.HIGH_WATERMARK.name

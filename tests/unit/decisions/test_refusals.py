@@ -7,12 +7,12 @@ import re
 
 import pytest
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.decisions.refusals import ServerKind, judge
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.oci import Registries
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from tests.repository.tree import ROOT
 from tests.unit.origin import Origin
 
@@ -112,7 +112,7 @@ def test_a_registrys_token_and_blob_errors_are_classified(failing, status, body,
         return wire.respond(401, WWW_Authenticate=f'Bearer realm="{server.url}/token"')
 
     file = ManifestEntry("w", 1, f"sha256:{'ab' * 32}")
-    with Origin(answer) as server, pytest.raises(HubFault) as caught:
+    with Origin(answer) as server, pytest.raises(SourceError) as caught:
         Registries(f"r={server.url}", Http(environment={})).prove(
             "r/a", "", [file], Token(f"u\n{password}")
         )
@@ -129,6 +129,6 @@ def test_source_clients_leave_denials_to_the_shared_classifier():
         path.name
         for folder in ("sources", "worker")
         for path in sorted((ROOT / "gpustack_delivery" / folder).rglob("*.py"))
-        for _ in re.findall(r"HubFault\(\s*ResolutionReason.ACCESS_DENIED", path.read_text())
+        for _ in re.findall(r"SourceError\(\s*ResolutionReason.ACCESS_DENIED", path.read_text())
     ]
     assert made == ["hub_api.py", "huggingface_entries.py", "token_services.py"]

@@ -15,7 +15,7 @@ from gpustack_delivery.decisions.settings import (
     effective,
     implausible_values,
 )
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 
 
 def test_defaults_pass_their_checks() -> None:
@@ -157,7 +157,7 @@ def test_no_proxy_is_normalized() -> None:
 
 def test_an_invalid_seed_is_reported_with_its_variable_and_setting() -> None:
     check_seeds({})
-    with pytest.raises(ConfigurationFault) as fault:
+    with pytest.raises(ConfigurationError) as fault:
         check_seeds({settings.DOWNLOAD_CONCURRENCY.seed_variable: "many"})
     assert str(fault.value) == (
         "GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY (the seed of the Setting "

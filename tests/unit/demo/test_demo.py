@@ -19,9 +19,9 @@ from emulator.certificates import Authority
 from emulator.hubs import HuggingFaceHub, Proxy, Status
 from emulator.hubs.hub import NAME
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.resources import PODS, SECRETS
 from gpustack_delivery.decisions.settings import SECRET_NAME, read_secret
 from gpustack_delivery.kube.client import connect
-from gpustack_delivery.vocabulary.resources import PODS, SECRETS
 
 FILES: Final = {"config.json": b"{}", "README.md": b"#", "model.safetensors": bytes(5 << 20)}
 COMMAND: Final = (sys.executable, "-W", "error", "-m", "gpustack_delivery", "demo")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from conformance.demo import disk
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 
 
 @pytest.fixture(autouse=True)
@@ -26,7 +26,7 @@ def _temporary_files_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
 def test_only_a_small_model_may_be_kept_on_a_tmpfs(tmp_path: Path) -> None:
     assert disk.choose_folder(1024) == tmp_path
-    with pytest.raises(HostFault, match="is in memory: set TMPDIR"):
+    with pytest.raises(HostError, match="is in memory: set TMPDIR"):
         disk.choose_folder(1025)
 
 
@@ -42,5 +42,5 @@ def test_a_large_model_goes_to_the_fallback_folder_if_none_was_chosen(
 
 def test_too_little_disk_is_refused(tmp_path: Path) -> None:
     (tmp_path / "mountinfo").write_text("")
-    with pytest.raises(HostFault, match=r"need 1048576\.0 TiB of disk, but .* has .* free"):
+    with pytest.raises(HostError, match=r"need 1048576\.0 TiB of disk, but .* has .* free"):
         disk.choose_folder(1 << 60)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from conformance.demo.weights import WEIGHTS, generate_model, has_digest, tensor_sizes
+from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.sources.folders import read_folder
-from gpustack_delivery.vocabulary.patterns import Patterns
 
 
 def test_a_changed_byte_is_noticed(tmp_path: Path) -> None:

@@ -14,20 +14,20 @@ from functools import partial
 from pathlib import Path
 
 from emulator.clock import ManualClock
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.download import origin
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.limits import AHEAD_PIECES
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Source, Wanted
 from gpustack_delivery.download.transfer import Transfer
-from gpustack_delivery.errors import AttemptFault
+from gpustack_delivery.errors import AttemptError
 from gpustack_delivery.host.linux import KernelDisk
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.node_store import ByteSource
 from tests.unit.origin import Handler, Origin
 
 PIECE = 2 << 10
@@ -112,7 +112,7 @@ class MemorySource:
         stream = MemoryStream(self, wanted)
         try:
             stream.pause(self.answer_seconds)
-        except TransportFault:
+        except TransportError:
             stream.close()
             raise
         return Body(stream, whole=not self.ranges)
@@ -139,7 +139,7 @@ class MemoryStream:
         if seconds and not self._wanted.open_request.aborted:
             self._ended.pause(self._source.clock, seconds)
         if self._wanted.open_request.aborted:
-            raise TransportFault("a connection failure")
+            raise TransportError("a connection failure")
 
     def read_into(self, view: memoryview) -> int:
         source = self._source
@@ -261,10 +261,10 @@ class EngineHarness:
         self.counted.clear()
         self.start(*entries).finish()
 
-    def fetch_fault(self, *entries: ManifestEntry) -> AttemptFault:
+    def fetch_fault(self, *entries: ManifestEntry) -> AttemptError:
         """Run a fetch that must fail; return its fault."""
         fault = self.start(*entries).outcome()
-        assert isinstance(fault, AttemptFault), fault
+        assert isinstance(fault, AttemptError), fault
         return fault
 
     def resumable(self, *entries: ManifestEntry) -> int:

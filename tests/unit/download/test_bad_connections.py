@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.download.responses import RetryableFailure
+from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.download.source import Body, Wanted
-from gpustack_delivery.net.http import TransportFault
+from gpustack_delivery.net.http import TransportError
 from tests.unit.download.harness import (
     PIECE,
     SEGMENT,
@@ -94,16 +94,16 @@ class PooledSource(MemorySource):
                 fault = self.spoil(wanted)
             self.faulty_requests += bool(fault)
         if fault == "refused":
-            raise TransportFault("a refused connection")
+            raise TransportError("a refused connection")
         if fault == "error status":
-            raise RetryableFailure("HTTP 503", status=503)
+            raise RetryableError("HTTP 503", status=503)
         stream = PooledStream(self, wanted, fault)
         try:
             if fault == "dropped":
                 stream.pause(FOREVER)
             else:
                 stream.pause(self.latency())
-        except TransportFault:
+        except TransportError:
             stream.close()
             raise
         return Body(stream, whole=not self.ranges)

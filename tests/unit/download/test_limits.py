@@ -10,9 +10,9 @@ from email.utils import formatdate
 import pytest
 
 from emulator.clock import ManualClock
-from gpustack_delivery.download.limits import Bandwidth, TransferAborted
+from gpustack_delivery.download.limits import Bandwidth, TransferAbortedError
 from gpustack_delivery.download.scheduler import Scheduler
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from spec_tests.waiting import eventually
 from tests.unit.download.harness import (
     PIECE,
@@ -145,7 +145,7 @@ def test_cancellation_ends_a_wait_for_a_limit(serve: Serve) -> None:
     engine.clock.advance(1)
     waiting.cancellation.cancel()
     eventually(lambda: waiting.done, "the end of the waiting download")
-    assert isinstance(waiting.fault, AttemptFault)
+    assert isinstance(waiting.fault, AttemptError)
     assert waiting.fault.reason is FailureReason.CANCELED
     handler.open()
     holding.finish()
@@ -162,7 +162,7 @@ def test_unused_bandwidth_is_given_back() -> None:
     limits.refund(1 << 15)
     limits.refund(1 << 15)
     assert limits.take(1 << 15, lambda: False) == 1 << 15
-    with pytest.raises(TransferAborted):
+    with pytest.raises(TransferAbortedError):
         limits.take(1, lambda: True)
 
 
@@ -233,7 +233,7 @@ def test_source_that_stays_silent_is_given_up(serve: Serve) -> None:
 
     engine, origin = serve(handler)
     fault = engine.start(entry("f", CONTENT)).outcome(step_seconds=20)
-    assert isinstance(fault, AttemptFault)
+    assert isinstance(fault, AttemptError)
     assert fault.reason == FailureReason.SOURCE_UNAVAILABLE
     assert str(fault) == "a timeout (without a proxy)"
     assert len(origin.seen) == 6

@@ -14,14 +14,14 @@ from emulator.hubs import HuggingFaceHub
 from emulator.hubs.content import GeneratedFile
 from emulator.hubs.wrong_answers import Redirect, Status
 from gpustack_delivery.download.locations import SMALL_FILE_BYTES, FileLocation
-from gpustack_delivery.download.responses import RetryableFailure
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.download.responses import RetryableError
+from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.net.http import (
     Http,
     HttpResponse,
     OpenRequest,
     ResponseStream,
-    TransportFault,
+    TransportError,
 )
 from gpustack_delivery.redaction import Token
 from spec_tests.waiting import eventually
@@ -178,7 +178,7 @@ def test_the_token_is_not_sent_after_a_redirect_away_and_back(client: Client) ->
 
 def test_a_refusal_of_the_hub_is_final(client: Client, hub: HuggingFaceHub) -> None:
     hub.faults.add(Status(403), at="resolve")
-    with pytest.raises(AttemptFault) as fault:
+    with pytest.raises(AttemptError) as fault:
         client.read(FileLocation(hub.url + PATH, LARGE), 0)
     assert fault.value.reason == FailureReason.ACCESS_DENIED
     assert asked(hub) == [""]
@@ -206,7 +206,7 @@ def test_an_abort_ends_one_request_and_no_other(client: Client, clock: ManualClo
         try:
             for aborted, read in ((waiter, waiting), (asker, asking)):
                 aborted.open_request.abort()
-                assert isinstance(read.exception(timeout=20), TransportFault)
+                assert isinstance(read.exception(timeout=20), TransportError)
         finally:
             ended.set()
         assert last.exception() is None
@@ -229,7 +229,7 @@ def test_threads_that_wait_for_a_location_share_its_failure(
         reads = [pool.submit(client.read, location, at) for at in range(THREADS)]
     for read in reads:
         failure = read.exception()
-        assert isinstance(failure, RetryableFailure)
+        assert isinstance(failure, RetryableError)
         assert failure.retry_after_seconds == 7
     client.read(location, 0)
     assert asked(hub) == ["", ""]

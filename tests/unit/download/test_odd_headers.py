@@ -9,10 +9,10 @@ import pytest
 from gpustack_delivery.download.responses import (
     LONGEST_RETRY_AFTER_SECONDS,
     RangeRequest,
-    RetryableFailure,
+    RetryableError,
     sends_whole_file,
 )
-from gpustack_delivery.errors import AttemptFault
+from gpustack_delivery.errors import AttemptError
 
 HUGE = "9" * 5000
 ODD = (
@@ -42,12 +42,12 @@ NAMES = (
 )
 
 
-def check(status: int, headers: dict[str, str]) -> bool | RetryableFailure | AttemptFault:
+def check(status: int, headers: dict[str, str]) -> bool | RetryableError | AttemptError:
     """Return the result of `sends_whole_file`, or its exception."""
     request = RangeRequest(start=0, size=10, redirected=False, now=0.0)
     try:
         return sends_whole_file(status, headers, request)
-    except (RetryableFailure, AttemptFault) as result:
+    except (RetryableError, AttemptError) as result:
         return result
 
 
@@ -55,7 +55,7 @@ def check(status: int, headers: dict[str, str]) -> bool | RetryableFailure | Att
 def test_any_header_value_is_handled(status: int) -> None:
     for name, value, other, beside in product(NAMES, ODD, NAMES, ("10", "bytes 0-9/10")):
         result = check(status, {other: beside, name: value})
-        if isinstance(result, RetryableFailure):
+        if isinstance(result, RetryableError):
             assert 0 <= result.retry_after_seconds <= LONGEST_RETRY_AFTER_SECONDS
-        elif isinstance(result, AttemptFault):
+        elif isinstance(result, AttemptError):
             assert len(str(result)) < 200

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from tests.unit.download.harness import SEGMENT, EngineHarness, entry, pattern
 from tests.unit.origin import HANG_UP, Origin, ReceivedRequest, ResponseWriter
 
@@ -62,7 +62,7 @@ def test_any_sequence_of_faults_ends_with_the_right_bytes(seed: int) -> None:
             if fault is None:
                 assert held + engine.received_bytes == total
                 break
-            assert isinstance(fault, AttemptFault)
+            assert isinstance(fault, AttemptError)
             assert fault.reason in {FailureReason.SOURCE_UNAVAILABLE, FailureReason.CANCELED}
             assert held + engine.received_bytes <= total
         else:

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
+from gpustack_delivery.errors import AttemptError, FailureReason, HostError
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.store import ingest
 from gpustack_delivery.store.checks import comparing, tree_check
@@ -77,7 +77,7 @@ def test_a_file_that_the_hub_does_not_send_is_not_linked(
 
     Access to the listing is not access to the files.
     """
-    node.hub.sample_fault = AttemptFault(reason, "HTTP 403")
+    node.hub.sample_fault = AttemptError(reason, "HTTP 403")
     second = second_revision(node)
     assert sorted(node.hub.fetched) == sorted(SECOND)
     assert not shared_inodes(node.tree(first), node.tree(second))
@@ -149,7 +149,7 @@ def test_a_failure_on_any_thread_fails_the_attempt_after_all_have_ended(
     for path in ("w/model.bin", "w/other.bin"):
         (node.tree(first) / path).write_bytes(bytes(len(WEIGHTS)))
     node.hub.sample = lambda *_: bytes(4096)  # type: ignore[method-assign]
-    monkeypatch.setattr(Trees, "discard_damaged", Mock(side_effect=HostFault("no trash")))
+    monkeypatch.setattr(Trees, "discard_damaged", Mock(side_effect=HostError("no trash")))
     digest = node.add_artifact("next", repository="org/next", files=SECOND)
     eventually(lambda: "no trash" in node.publish(digest, "u2", name="next")[1], "the failure")
     assert not [thread for thread in threading.enumerate() if "/reuse-" in thread.name]
@@ -179,7 +179,7 @@ def test_an_idle_download_keeps_no_links_to_another_tree(
     partials = node.plugin._cache.partials
     node.stop()
     assert weights.stat().st_nlink == 1 + killed
-    node.hub.sample_fault = AttemptFault(FailureReason.ACCESS_DENIED, "HTTP 403")
+    node.hub.sample_fault = AttemptError(FailureReason.ACCESS_DENIED, "HTTP 403")
     partials.discard_orphans({digest})  # as the plugin does when it starts
     assert weights.stat().st_nlink == 1
     node.hub.gate.set()
@@ -212,7 +212,7 @@ def test_knowing_a_digest_gives_no_access_to_shared_or_partial_files(
     node: NodeHarness, holds: str
 ) -> None:
     if holds == "a whole partial":
-        node.hub.sample_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE)
+        node.hub.sample_fault = AttemptError(FailureReason.SOURCE_UNAVAILABLE)
         node.disk.fail_sync = lambda path: path.name == "published"
         digest = node.add_artifact("next", repository="org/next", files=SECOND)
         eventually(lambda: node.publish(digest, "u2", name="next", token="a")[0] == "UNAVAILABLE")

@@ -8,16 +8,16 @@ from dataclasses import replace
 
 import pytest
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.download import origin
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.origin import RETRIES
 from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.scheduler import Scheduler
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.net.rate_limits import RateLimits
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from tests.unit.fakes import ManualClock
 from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter
 
@@ -76,7 +76,7 @@ def test_other_responses_fail_with_their_reason(
     def handler(seen: ReceivedRequest, wire: ResponseWriter) -> None:
         wire.respond(status, body)
 
-    with Origin(handler) as hub, pytest.raises(AttemptFault) as fault:
+    with Origin(handler) as hub, pytest.raises(AttemptError) as fault:
         sample(hub.url)
     assert fault.value.reason is reason
 
@@ -97,7 +97,7 @@ def test_a_sample_is_retried_after_a_temporary_failure(status, headers, times, p
         else:
             wire.respond_range(seen, CONTENT)
 
-    outcome = nullcontext() if patient else pytest.raises(AttemptFault)
+    outcome = nullcontext() if patient else pytest.raises(AttemptError)
     with Origin(handler) as hub, outcome:
         assert sample(hub.url, patient=patient) == CONTENT[1000:1100]
 
@@ -105,7 +105,7 @@ def test_a_sample_is_retried_after_a_temporary_failure(status, headers, times, p
 def test_a_hub_that_ignores_ranges_is_asked_once() -> None:
     """If the hub answers a request for a few bytes with a large whole file, there is no retry."""
     with Origin(lambda seen, wire: wire.respond(200, bytes(2 << 20))) as hub:
-        with pytest.raises(AttemptFault):
+        with pytest.raises(AttemptError):
             sample(hub.url, entry=replace(ENTRY, size_bytes=2 << 20))
         assert len(hub.seen) == 1
 
@@ -117,6 +117,6 @@ def test_a_cancelled_attempt_is_not_retried() -> None:
         cancellation.cancel()
         wire.respond(503)
 
-    with Origin(handler) as hub, pytest.raises(AttemptFault):
+    with Origin(handler) as hub, pytest.raises(AttemptError):
         sample(hub.url, cancellation)
     assert len(hub.seen) == 1

@@ -10,15 +10,15 @@ from unittest.mock import Mock
 
 import pytest
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.decisions.node.streams import Window
 from gpustack_delivery.download.limits import Budget
 from gpustack_delivery.download.source import Source
 from gpustack_delivery.download.transfer import Transfer
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.store.incoming.file import IncomingFile
 from gpustack_delivery.store.workers import Pool
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.node_store import ByteSource
 from spec_tests.waiting import eventually
 from tests.unit.download.harness import PIECE, SEGMENT, EngineHarness, MemorySource, entry, pattern
 
@@ -78,7 +78,7 @@ def test_all_streams_are_used(engine: EngineHarness, count: int, size: int) -> N
     eventually(lambda: len(hub.open_now) == 64, "all requests")
     assert len({wanted.entry for wanted in hub.open_now}) == min(count, 64)
     running.cancellation.cancel()
-    assert isinstance(running.outcome(), AttemptFault)
+    assert isinstance(running.outcome(), AttemptError)
     assert len(hub.asked) == 64
 
 
@@ -399,7 +399,7 @@ def test_without_an_origin_the_transfer_fails_with_its_last_peer(engine: EngineH
     fault = engine.start(
         *entries(ONE), steer=from_peers(MemorySource(engine.clock, WRONG))
     ).outcome()
-    assert isinstance(fault, AttemptFault)
+    assert isinstance(fault, AttemptError)
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
     assert str(fault).startswith("no node holds")
 
@@ -420,7 +420,7 @@ def test_a_corrupt_file_from_two_sources_is_fetched_again_from_one(engine: Engin
     """A second mismatch then identifies the faulty source, so an honest peer is never dropped."""
     liar = MemorySource(engine.clock, WRONG, name="liar", bytes_per_second=SEGMENT * 2)
     honest = MemorySource(engine.clock, ONE, name="honest", bytes_per_second=SEGMENT)
-    failed: dict[Source, AttemptFault] = {}
+    failed: dict[Source, AttemptError] = {}
 
     def steer(transfer: Transfer) -> None:
         transfer.use([liar, honest], origin=False)
@@ -472,7 +472,7 @@ def test_cancellation_keeps_what_has_arrived_in_order(engine: EngineHarness) -> 
     engine.clock.advance(1)
     running.cancellation.cancel()
     eventually(lambda: running.done, "the end without the clock")
-    assert isinstance(running.fault, AttemptFault)
+    assert isinstance(running.fault, AttemptError)
     assert running.fault.reason is FailureReason.CANCELED
     assert engine.resumable(*entries(ONE)) == SEGMENT * 3 + 7
 

@@ -13,19 +13,19 @@ from pathlib import Path
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node.streams import Period, Window
 from gpustack_delivery.download import scheduler
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.limits import Budget, NodeMemory
-from gpustack_delivery.download.responses import RetryableFailure
+from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.host.linux import SystemClock
-from gpustack_delivery.net.http import TransportFault
-from gpustack_delivery.vocabulary.node_store import ByteSource
+from gpustack_delivery.net.http import TransportError
 from tests.unit.download.harness import (
     PIECE,
     EngineHarness,
@@ -43,10 +43,10 @@ ONE_FILE = {"f": pattern(PIECE * 2000)}
 SHARDS = {f"shard-{number}": pattern(PIECE * 130, number) for number in range(15)}
 SMALL_FILES = {f"file-{number}": pattern(PIECE, number) for number in range(300)}
 REFUSALS = {
-    "503": lambda: RetryableFailure("HTTP 503", status=503),
-    "429": lambda: RetryableFailure("HTTP 429", status=429),
-    "503 with a pause": lambda: RetryableFailure("HTTP 503", 1.0, status=503),
-    "reset": lambda: TransportFault(Cause.RESET),
+    "503": lambda: RetryableError("HTTP 503", status=503),
+    "429": lambda: RetryableError("HTTP 429", status=429),
+    "503 with a pause": lambda: RetryableError("HTTP 503", 1.0, status=503),
+    "reset": lambda: TransportError(Cause.RESET),
 }
 
 
@@ -84,7 +84,7 @@ class ModestHub(MemorySource):
             self.bytes_per_second = min(SPEED, self.link / len(self.open_now))
         try:
             body.stream.pause(seconds)
-        except TransportFault:
+        except TransportError:
             body.stream.close()
             raise
         return body
@@ -223,7 +223,7 @@ def test_an_outage_with_a_pause_is_not_taken_for_a_limit(engine):
     hub = ModestHub(engine, ONE_FILE)
     began = engine.clock.monotonic()
     hub.refuses = lambda _: 1 < engine.clock.monotonic() - began < 16
-    hub.refusal = lambda: RetryableFailure("HTTP 503", 10.0, status=503)
+    hub.refusal = lambda: RetryableError("HTTP 503", 10.0, status=503)
     assert streams_that_it_took(engine, ONE_FILE) > 12
     assert hub.most_open == 64
 

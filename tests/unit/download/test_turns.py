@@ -13,7 +13,7 @@ from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.download.turns import TURN_SECONDS
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from tests.unit.download.harness import (
     PIECE,
     SEGMENT,
@@ -75,7 +75,7 @@ class Node:
         sampler = Sampler(source, self.engine.scheduler, self.clock, cancellation, tenant=tenant)
 
         def run() -> None:
-            with suppress(AttemptFault):
+            with suppress(AttemptError):
                 found.append(sampler(entry("f", LARGE), 0, PIECE))
 
         def end() -> None:
@@ -263,7 +263,7 @@ def test_a_dead_source_is_given_up_although_it_takes_turns(node: Node) -> None:
     node.clock.advance(35)
     node.start(node.source({"g": b"{}"})).finish()
     fault = running.outcome()
-    assert isinstance(fault, AttemptFault)
+    assert isinstance(fault, AttemptError)
     assert fault.reason is FailureReason.SOURCE_UNAVAILABLE
     assert [wanted.failures for wanted in dead.asked] == [0, 1, 1]
 

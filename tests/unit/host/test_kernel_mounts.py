@@ -13,7 +13,7 @@ import os, sys
 from pathlib import Path
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.linux import KernelMounts
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 
 base, way = Path(sys.argv[1]), sys.argv[2]
 source, target = base / "source", base / "tar get"
@@ -49,7 +49,7 @@ mounts.unmount(target)
 mounts.unmount(base / "missing")
 try:
     mounts.bind_read_only(base / "missing", target)
-except HostFault as fault:
+except HostError as fault:
     assert "ENOENT" in str(fault), fault
 else:
     raise AssertionError("a missing source was mounted")
@@ -81,7 +81,7 @@ import os, subprocess, sys
 from pathlib import Path
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.linux import KernelMounts
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 
 source, target, attach = Path(sys.argv[1]) / "source", Path(sys.argv[1]) / "target", sys.argv[2]
 if attach:
@@ -93,7 +93,7 @@ else:
     os.statvfs = broken
 try:
     KernelMounts().bind_read_only(source, target)
-except HostFault as fault:
+except HostError as fault:
     assert "did not keep the mount read-only" in str(fault), fault
 else:
     raise AssertionError("a mount that can be written was accepted")

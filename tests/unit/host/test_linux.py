@@ -9,7 +9,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host import linux as host
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts
@@ -43,9 +43,9 @@ def test_sync_takes_files_and_folders(tmp_path: Path) -> None:
     disk = KernelDisk()
     disk.sync_file(file)
     disk.sync_directory(tmp_path)
-    with pytest.raises(HostFault, match="ELOOP"):
+    with pytest.raises(HostError, match="ELOOP"):
         disk.sync_file(link)
-    with pytest.raises(HostFault, match="ENOENT") as caught:
+    with pytest.raises(HostError, match="ENOENT") as caught:
         disk.sync_file(tmp_path / "missing")
     assert isinstance(caught.value.__cause__, OSError)
     assert caught.value.__cause__.errno == errno.ENOENT
@@ -68,7 +68,7 @@ def test_table_undoes_octal_escapes(tmp_path: Path) -> None:
 
 
 def test_table_that_cannot_be_read_is_a_host_fault(tmp_path: Path) -> None:
-    with pytest.raises(HostFault, match="mount table"):
+    with pytest.raises(HostError, match="mount table"):
         KernelMounts(tmp_path / "missing").table()
 
 

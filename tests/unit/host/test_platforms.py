@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.linux import KernelDisk
 
 
@@ -16,5 +16,5 @@ def test_a_failed_full_sync_is_not_hidden_by_a_plain_one(tmp_path, monkeypatch):
     """An I/O error of macOS's F_FULLFSYNC is raised, with no fallback to `fsync`."""
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", Mock(side_effect=OSError(errno.EIO, "failed")))
-    with pytest.raises(HostFault, match="EIO"):
+    with pytest.raises(HostError, match="EIO"):
         KernelDisk().sync_directory(tmp_path)

@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.serialization.pkcs7 import serialize_certifi
 from cryptography.hazmat.primitives.serialization.pkcs12 import serialize_key_and_certificates
 from cryptography.x509 import load_pem_x509_certificate
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.httpd.certificates import Authority, server_context
 from gpustack_delivery.httpd.pem import key_pem, read_certificates, read_key
 from gpustack_delivery.net.http import Http
@@ -117,7 +117,7 @@ def test_server_and_client_contexts_use_the_parser() -> None:
     bundle = BOM + COMMENT + ONE
     server_context(Authority("Fourth").issue("host", ["host"]), client_ca=bundle)
     Http(ca_pem=bundle, environment={}).close()
-    with pytest.raises(ConfigurationFault, match=r"ca\.crt.* damaged, number 1 of 1"):
+    with pytest.raises(ConfigurationError, match=r"ca\.crt.* damaged, number 1 of 1"):
         Http(ca_pem=COMMENT + ONE[:200], environment={})
 
 

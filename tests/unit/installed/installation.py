@@ -13,8 +13,8 @@ from emulator.clock import ManualClock
 from emulator.contracts import Json
 from emulator.errors import ApiError
 from emulator.hubs import HuggingFaceHub
+from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.decisions.pods.rendering import volume
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from spec_tests.waiting import eventually
 from tests.unit.fakes import secret_data
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
+from gpustack_delivery.api_types.resources import DRIVER_NAME, Json
 from gpustack_delivery.worker import operator
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import SteppedClock

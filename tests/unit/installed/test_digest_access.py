@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from emulator.contracts import Json
+from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.decisions.pods.rendering import volume
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from spec_tests.targets.loopback import free_port
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.fakes import secret_data

@@ -6,9 +6,9 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.hubs import HtmlPage
+from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.decisions.readiness import of_artifact
 from gpustack_delivery.decisions.settings import REVALIDATE_INTERVAL, REVOKE_ON
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
 from spec_tests.targets.loopback import free_port
 from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, FILES, Installation, installed

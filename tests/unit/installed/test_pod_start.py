@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from gpustack_delivery.api_types.resources import DRIVER_NAME
 from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from spec_tests.targets.loopback import free_port
 from tests.unit.installed.installation import FILES, Installation, installed
 

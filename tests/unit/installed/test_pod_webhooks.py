@@ -12,7 +12,7 @@ from gpustack_delivery.decisions.pods.preference import (
     TOPOLOGY_ANNOTATION,
     term,
 )
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.worker import operator
 from gpustack_delivery.worker.admission import pods
 from tests.unit.installed.installation import API, FILES, NAMESPACE, installed
@@ -194,7 +194,7 @@ def test_system_namespaces_are_skipped(installation, namespace):
 
 def test_a_failed_lookup_refuses_only_pods_whose_claim_names_an_artifact(installation, monkeypatch):
     def fail(*_, **__):
-        raise Unreachable("down")
+        raise UnreachableError("down")
 
     monkeypatch.setattr(pods, "get_or_none", fail)
     assert "affinity" not in stored(installation, pod(INLINE))

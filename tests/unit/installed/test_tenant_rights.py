@@ -10,13 +10,13 @@ import pytest
 from emulator.client import Client
 from emulator.contracts import Caller
 from emulator.errors import ApiError
+from gpustack_delivery.api_types.sources import roles
+from gpustack_delivery.api_types.sources.credentials import secret_data as read_data
+from gpustack_delivery.api_types.sources.expiry import claims_of
+from gpustack_delivery.api_types.sources.purposes import SEND_TO
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.sources import roles
-from gpustack_delivery.vocabulary.sources.credentials import secret_data as read_data
-from gpustack_delivery.vocabulary.sources.expiry import claims_of
-from gpustack_delivery.vocabulary.sources.purposes import SEND_TO
-from gpustack_delivery.vocabulary.wire import format_time
 from tests.repository.tree import ROOT
 from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, FILES, NAMESPACE, installed

@@ -11,22 +11,22 @@ from urllib.parse import parse_qsl
 import pytest
 import yaml
 
+from gpustack_delivery.api_types.resources import CONFIG_MAPS, NODE_MODEL_STORES
 from gpustack_delivery.errors import (
-    AlreadyExists,
-    ApiFault,
-    ConfigurationFault,
-    Conflict,
-    Forbidden,
-    Gone,
-    Invalid,
-    NotFound,
-    Unreachable,
+    AlreadyExistsError,
+    ConfigurationError,
+    ConflictError,
+    ForbiddenError,
+    GoneError,
+    InvalidError,
+    KubeError,
+    NotFoundError,
+    UnreachableError,
 )
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.httpd.certificates import Authority, server_context
 from gpustack_delivery.kube.client import KubeClient, connect
 from gpustack_delivery.ports import ListSelection
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, NODE_MODEL_STORES
 from spec_tests.waiting import eventually
 
 OBJECT = {"metadata": {"name": "a", "namespace": "ns"}}
@@ -116,7 +116,7 @@ def test_a_service_account_sends_its_bearer_and_notices_a_rotation(
 def test_a_token_file_that_vanished_is_an_unreachable_api(kube: KubeClient, tmp_path: Path) -> None:
     """A missing token file raises the retryable `Unreachable`, as kubelet may be replacing it."""
     (tmp_path / "token").unlink()
-    with pytest.raises(Unreachable, match="service account token"):
+    with pytest.raises(UnreachableError, match="service account token"):
         kube.get(CONFIG_MAPS, "a", "ns")
 
 
@@ -132,7 +132,7 @@ def test_a_kubeconfig_is_read_again_after_a_401(api: Api, tmp_path: Path) -> Non
 
     api.respond = authenticate
     kube = connect(str(path))
-    with pytest.raises(Forbidden):
+    with pytest.raises(ForbiddenError):
         kube.get(CONFIG_MAPS, "a", "ns")
     assert len(api.requests) == 2
     api.kubeconfig(tmp_path, "new")
@@ -146,7 +146,7 @@ def test_a_failed_kubeconfig_reload_keeps_the_old_configuration(api: Api, tmp_pa
     kube = connect(str(path))
     api.respond = lambda _request: json_response({"kind": "Status", "code": 401}, 401)
     path.write_text("][")
-    with pytest.raises(Forbidden):
+    with pytest.raises(ForbiddenError):
         kube.get(CONFIG_MAPS, "a", "ns")
     api.respond = lambda _request: json_response(OBJECT)
     assert kube.get(CONFIG_MAPS, "a", "ns") == OBJECT
@@ -154,7 +154,7 @@ def test_a_failed_kubeconfig_reload_keeps_the_old_configuration(api: Api, tmp_pa
 
 
 def test_connecting_needs_a_service_account_or_a_kubeconfig(tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationFault, match="name a kubeconfig"):
+    with pytest.raises(ConfigurationError, match="name a kubeconfig"):
         connect(account=tmp_path, environment={})
 
 
@@ -204,20 +204,20 @@ def test_a_page_has_the_kind_of_its_items_and_the_continue_token(
 @pytest.mark.parametrize(
     ("code", "reason", "kind"),
     [
-        (400, "BadRequest", Invalid),
-        (403, "Forbidden", Forbidden),
-        (404, "NotFound", NotFound),
-        (409, "AlreadyExists", AlreadyExists),
-        (409, "Conflict", Conflict),
-        (410, "Expired", Gone),
-        (422, "Invalid", Invalid),
-        (429, "TooManyRequests", Unreachable),
-        (500, "InternalError", Unreachable),
-        (302, "", Invalid),
+        (400, "BadRequest", InvalidError),
+        (403, "Forbidden", ForbiddenError),
+        (404, "NotFound", NotFoundError),
+        (409, "AlreadyExists", AlreadyExistsError),
+        (409, "Conflict", ConflictError),
+        (410, "Expired", GoneError),
+        (422, "Invalid", InvalidError),
+        (429, "TooManyRequests", UnreachableError),
+        (500, "InternalError", UnreachableError),
+        (302, "", InvalidError),
     ],
 )
 def test_each_error_status_maps_to_its_fault_class(
-    api: Api, kube: KubeClient, code: int, reason: str, kind: type[ApiFault]
+    api: Api, kube: KubeClient, code: int, reason: str, kind: type[KubeError]
 ) -> None:
     """The server's message may name tenants, so it goes only into the detail."""
     status = {"kind": "Status", "code": code, "reason": reason, "message": "ns/secret-name"}
@@ -240,7 +240,7 @@ def test_retry_after_is_parsed_and_capped(api: Api, kube: KubeClient) -> None:
         api.respond = lambda _request, code=code, header=header: Response(  # type: ignore[misc]
             code, [("Retry-After", header)], b"not a Status"
         )
-        with pytest.raises(ApiFault) as caught:
+        with pytest.raises(KubeError) as caught:
             kube.get(CONFIG_MAPS, "a", "ns")
         assert caught.value.retry_after_seconds == expected
         assert caught.value.detail == "not a Status"
@@ -251,7 +251,7 @@ def test_a_response_that_is_not_an_object_is_unreachable(api: Api, kube: KubeCli
     """A 200 whose body is no JSON object, as from a captive portal, raises `Unreachable`."""
     for body in (b"<html>", b"[]"):
         api.respond = lambda _request, body=body: Response(200, [], body)  # type: ignore[misc]
-        with pytest.raises(Unreachable, match="not a JSON object"):
+        with pytest.raises(UnreachableError, match="not a JSON object"):
             kube.get(CONFIG_MAPS, "a", "ns")
 
 
@@ -264,7 +264,7 @@ def test_within_sets_a_shorter_timeout(api: Api, kube: KubeClient) -> None:
         return json_response(OBJECT)
 
     api.respond = late
-    with pytest.raises(Unreachable):
+    with pytest.raises(UnreachableError):
         kube.within(0.05).get(CONFIG_MAPS, "a", "ns")
     release.set()
     assert kube.get(CONFIG_MAPS, "a", "ns") == OBJECT
@@ -303,16 +303,16 @@ def test_a_watch_yields_changes_until_the_server_ends_it(api: Api, kube: KubeCli
 
 def test_an_expired_resource_version_is_gone(api: Api, kube: KubeClient) -> None:
     watching(api, event("ERROR", {"kind": "Status", "code": 410, "reason": "Expired"}))
-    with pytest.raises(Gone):
+    with pytest.raises(GoneError):
         list(kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5"))
     api.respond = lambda _request: json_response({"kind": "Status", "code": 410}, 410)
-    with pytest.raises(Gone):
+    with pytest.raises(GoneError):
         kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5")
 
 
 def test_a_malformed_event_ends_the_watch(api: Api, kube: KubeClient) -> None:
     watching(api, b"garbage\n")
-    with pytest.raises(Unreachable, match="not an event"):
+    with pytest.raises(UnreachableError, match="not an event"):
         list(kube.watch(ListSelection(CONFIG_MAPS, "ns"), "5"))
 
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from gpustack_delivery.errors import Conflict, DeliveryError, NotFound, Unreachable
+from gpustack_delivery.errors import ConflictError, DeliveryError, NotFoundError, UnreachableError
 from gpustack_delivery.kube.controller import Controller, Reconcile, read_failures
 from gpustack_delivery.kube.informer import Key
 from spec_tests.waiting import eventually
@@ -122,7 +122,7 @@ def test_failures_back_off_exponentially() -> None:
         if key == A:
             if len(seen) % 2:
                 raise RuntimeError("broken")
-            raise Unreachable("down", code=503)
+            raise UnreachableError("down", code=503)
 
     with running(reconcile, clock) as controller:
         controller.enqueue(A)
@@ -144,7 +144,7 @@ def test_retry_after_is_respected() -> None:
 
     def reconcile(_key: Key) -> None:
         times.append(clock.monotonic())
-        raise Unreachable("slow down", code=429, retry_after_seconds=120)
+        raise UnreachableError("slow down", code=429, retry_after_seconds=120)
 
     with running(reconcile, clock) as controller:
         controller.enqueue(A)
@@ -155,7 +155,9 @@ def test_retry_after_is_respected() -> None:
         eventually(lambda: times == [0, 120])
 
 
-@pytest.mark.parametrize("fault", [NotFound("gone", code=404), Conflict("moved on", code=409)])
+@pytest.mark.parametrize(
+    "fault", [NotFoundError("gone", code=404), ConflictError("moved on", code=409)]
+)
 def test_a_stale_cache_is_a_failure_only_when_repeated(
     fault: DeliveryError, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -213,7 +215,7 @@ def test_stop_is_safe_before_start() -> None:
     Controller("test", lambda _key: None, ManualClock(), RecordingObserver()).stop()
 
 
-@pytest.mark.parametrize("error", [Unreachable("no response"), RuntimeError("a defect")])
+@pytest.mark.parametrize("error", [UnreachableError("no response"), RuntimeError("a defect")])
 def test_a_logged_failure_is_read_back(error: Exception, caplog: pytest.LogCaptureFixture) -> None:
     def reconcile(_key: Key) -> None:
         raise error

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.errors import Forbidden
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import EVENTS, MODEL_ARTIFACTS, NODE_MODEL_STORES
+from gpustack_delivery.errors import ForbiddenError
 from gpustack_delivery.kube.events import NORMAL, WARNING, EventRecorder
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_ARTIFACTS, NODE_MODEL_STORES
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import ManualClock
 
@@ -58,7 +58,7 @@ def test_a_failed_write_is_ignored() -> None:
     """An Event that cannot be written is dropped, and written when it recurs."""
     kube = EmulatedKube()
     events = EventRecorder(kube, ManualClock())
-    kube.next_errors = [Forbidden("no", code=403)]
+    kube.next_errors = [ForbiddenError("no", code=403)]
     events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")
     assert kube.all(EVENTS) == []
     events.record(MODEL_ARTIFACTS, ARTIFACT, WARNING, "Bad", "why")

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.api_types.resources import NODES
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.kube.fence import FencedKube
 from gpustack_delivery.ports import ListSelection
-from gpustack_delivery.vocabulary.resources import NODES
 from tests.unit.emulated_kube import EmulatedKube
 
 BODY = {"metadata": {"name": "a"}}
@@ -30,7 +30,7 @@ def test_only_the_leader_writes(write: Callable[[FencedKube], object]) -> None:
     kube = EmulatedKube()
     kube.put(NODES, BODY)
     before = kube.all(NODES)
-    with pytest.raises(Unreachable, match="no longer leads"):
+    with pytest.raises(UnreachableError, match="no longer leads"):
         write(FencedKube(kube, lambda: False))
     assert kube.all(NODES) == before
     write(FencedKube(kube, lambda: True))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
+from gpustack_delivery.api_types.resources import CONFIG_MAPS
 from tests.unit.fakes import refusing_address
 from tests.unit.kube.test_client import OBJECT, Api
 

@@ -9,10 +9,10 @@ from unittest.mock import patch
 
 import pytest
 
-from gpustack_delivery.errors import Forbidden, Unreachable
+from gpustack_delivery.api_types.resources import CONFIG_MAPS, Json
+from gpustack_delivery.errors import ForbiddenError, UnreachableError
 from gpustack_delivery.kube.informer import Informer, Key
 from gpustack_delivery.ports import ListPage, ListSelection, WatchEvent
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, Json
 from spec_tests.waiting import WAIT_SECONDS, eventually
 from tests.unit.emulated_kube import EmulatedKube, gone
 from tests.unit.fakes import ManualClock
@@ -115,8 +115,8 @@ def test_410_gone_causes_a_relist(harness: InformerHarness, *, as_event: bool) -
 def test_failures_back_off_and_keep_the_cache(harness: InformerHarness) -> None:
     harness.kube.put(CONFIG_MAPS, config_map("a", "1"))
     harness.start()
-    harness.kube.next_errors = [Unreachable("away", code=503)]
-    harness.kube.break_watches(Unreachable("cut"))
+    harness.kube.next_errors = [UnreachableError("away", code=503)]
+    harness.kube.break_watches(UnreachableError("cut"))
     harness.kube.put(CONFIG_MAPS, config_map("a", "2"))
     assert harness.values() == {"a": "1"}
     assert harness.informer.synced
@@ -133,8 +133,8 @@ def test_an_outage_is_logged_when_it_begins_and_ends(
 ) -> None:
     """Each type of error is logged once, and so is the recovery."""
     caplog.set_level(logging.INFO)
-    down = Unreachable("away")
-    forbidden = Forbidden("may not", code=403)
+    down = UnreachableError("away")
+    forbidden = ForbiddenError("may not", code=403)
     harness.kube.next_errors = [down, down, down, forbidden, forbidden]
     harness.informer.start()
 
@@ -174,7 +174,7 @@ def test_an_undecodable_object_is_skipped(harness: InformerHarness) -> None:
 def test_wait_synced_times_out_while_the_api_server_is_unreachable(
     harness: InformerHarness,
 ) -> None:
-    harness.kube.failing["list"] = Unreachable("down")
+    harness.kube.failing["list"] = UnreachableError("down")
     harness.informer.start()
     pool = ThreadPoolExecutor(1)
     synced = pool.submit(harness.informer.wait_synced, 60)
@@ -216,7 +216,7 @@ def test_restart_watch_replaces_a_silent_watch_and_is_rate_limited(
 
 def test_jitter_never_shortens_retry_after(harness: InformerHarness) -> None:
     """An overloaded API server gets the whole pause that it asks for."""
-    harness.kube.next_errors = [Unreachable("busy", code=429, retry_after_seconds=60)]
+    harness.kube.next_errors = [UnreachableError("busy", code=429, retry_after_seconds=60)]
     with patch.object(harness.clock, "wait", wraps=harness.clock.wait) as wait:
         harness.informer.start()
         assert eventually(lambda: wait.call_args).args[1] == 60

@@ -18,15 +18,15 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
-from gpustack_delivery.errors import ConfigurationFault, Unreachable
+from gpustack_delivery.api_types.resources import CONFIG_MAPS
+from gpustack_delivery.errors import ConfigurationError, UnreachableError
 from gpustack_delivery.httpd.certificates import Authority
 from gpustack_delivery.httpd.pem import read_key
 from gpustack_delivery.kube.client import KubeClient, connect
 from gpustack_delivery.kube.identity import Kubeconfig
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS
+from tests.unit.api_types.wrong_values import variants
 from tests.unit.fakes import refusing_address
 from tests.unit.host.test_paths import fail
-from tests.unit.vocabulary.wrong_values import variants
 
 TOKEN = "canary-4711"
 WRONG: tuple[object, ...] = (None, 5, "", "no such \N{SNOWMAN}\n", [], [5], {}, {"name": 5}, True)
@@ -55,7 +55,7 @@ def good() -> Iterator[dict[str, Any]]:
 
 def refusal(path: str) -> str:
     """Return the error message for an invalid kubeconfig, after checking that it has no token."""
-    with pytest.raises(ConfigurationFault) as caught:
+    with pytest.raises(ConfigurationError) as caught:
         connect(path)
     message = str(caught.value)
     assert message.startswith("the kubeconfig ")
@@ -131,14 +131,14 @@ def test_the_error_names_a_file_in_an_inaccessible_folder(key, good, tmp_path, m
 
 
 def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_path: Path) -> None:
-    """A wrong value raises only ConfigurationFault, which never quotes the token."""
+    """A wrong value raises only ConfigurationError, which never quotes the token."""
     path = tmp_path / "config"
-    refused: list[tuple[object, ConfigurationFault]] = []
+    refused: list[tuple[object, ConfigurationError]] = []
     for place, body in variants(good, WRONG):
         path.write_text(json.dumps(body))
         try:
             connect(str(path)).close()
-        except ConfigurationFault as fault:
+        except ConfigurationError as fault:
             refused.append((place, fault))
     assert len(refused) > 60
     for where, refusal_there in refused:
@@ -165,7 +165,9 @@ def test_an_unreachable_server_is_named(good: dict[str, Any], tmp_path: Path) ->
         path = tmp_path / "config"
         path.write_text(yaml.safe_dump(good | {"clusters": [{"name": "c", "cluster": cluster}]}))
         kube: KubeClient = connect(str(path))
-        with pytest.raises(Unreachable, match=f"at {address} does not answer: Connection refused"):
+        with pytest.raises(
+            UnreachableError, match=f"at {address} does not answer: Connection refused"
+        ):
             kube.get(CONFIG_MAPS, "a", "ns")
         kube.close()
 
@@ -238,7 +240,7 @@ def test_a_context_can_be_chosen(good: dict[str, Any], tmp_path: Path) -> None:
     path.write_text(yaml.safe_dump(good | content))
     assert connect(str(path)).namespace == "default"
     assert connect(str(path), context="other").namespace == "team-a"
-    with pytest.raises(ConfigurationFault, match="no entry 'missing' among its `contexts`"):
+    with pytest.raises(ConfigurationError, match="no entry 'missing' among its `contexts`"):
         connect(str(path), context="missing")
 
 

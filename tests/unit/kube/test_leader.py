@@ -8,10 +8,10 @@ from unittest import mock
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.api_types.resources import LEASES
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.kube.leader import MAX_LEASE_SECONDS, Elector
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.vocabulary.resources import LEASES
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import SteppedClock
@@ -46,7 +46,7 @@ class PartitionedKube:
 
     def __getattr__(self, name: str) -> Callable[..., object]:
         if self.cut.is_set():
-            raise Unreachable("cut off")
+            raise UnreachableError("cut off")
         call: Callable[..., object] = getattr(self._kube, name)
         return call
 

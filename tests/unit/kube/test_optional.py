@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from gpustack_delivery.errors import NotFound
+from gpustack_delivery.api_types.consumers import INSTANCE_TYPES, InstanceType
+from gpustack_delivery.errors import NotFoundError
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.kube.optional import RELIST_SECONDS, OptionalKinds
 from gpustack_delivery.ports import ListSelection
-from gpustack_delivery.vocabulary.consumers import INSTANCE_TYPES, InstanceType
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube, gone
 from tests.unit.fakes import SteppedClock
@@ -47,7 +47,7 @@ def test_a_removed_kind_empties_the_cache() -> None:
     clock = SteppedClock()
     kube.put(INSTANCE_TYPES, {"metadata": {"name": "a100"}, "spec": {}})
     source = OptionalKinds(kube, clock)
-    kube.next_errors = [NotFound("no such resource", code=404)]
+    kube.next_errors = [NotFoundError("no such resource", code=404)]
     watch = source.watch(ListSelection(INSTANCE_TYPES), "100")
     watch.close()
     assert list(watch) == []

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from urllib3.exceptions import HTTPError, ProtocolError, ReadTimeoutError
+from urllib3.exceptions import HTTPError, ProtocolError
+from urllib3.exceptions import ReadTimeoutError as PoolTimeoutError
 from urllib3.poolmanager import PoolManager
 
-from gpustack_delivery.errors import ReadTimeout, Unreachable
+from gpustack_delivery.errors import ReadTimeoutError, UnreachableError
 from gpustack_delivery.kube.streams import ForwardedResponse, WatchStream
 
 EVENT = b'{"type":"ADDED","object":{"metadata":{"name":"a","resourceVersion":"7"}}}\n'
@@ -36,25 +37,28 @@ def test_a_read_timeout_ends_a_watch_without_an_error() -> None:
     """An idle watch ends normally, as a server may send nothing for a kind that does not change."""
     with PoolManager() as pools:
         pool = pools.connection_from_url("https://api.test")
-        response = FakeResponse(ReadTimeoutError(pool, "/api/v1/nodes", "Read timed out."))
+        response = FakeResponse(PoolTimeoutError(pool, "/api/v1/nodes", "Read timed out."))
         assert [change.type for change in WatchStream(response)] == ["ADDED"]
     assert response.closed
 
 
 def test_a_forwarded_response_distinguishes_a_read_timeout() -> None:
-    """A read timeout raises `ReadTimeout`, and a broken connection plain `Unreachable`.
+    """A read timeout raises `ReadTimeoutError`, and a broken connection `UnreachableError`.
 
     The public API must tell an idle watch from a broken connection.
     """
     with PoolManager() as pools:
-        silence = ReadTimeoutError(pools.connection_from_url("https://api.test"), "/", "late")
-    for error, fault in ((silence, ReadTimeout), (ProtocolError("broke"), Unreachable)):
+        silence = PoolTimeoutError(pools.connection_from_url("https://api.test"), "/", "late")
+    for error, expected in (
+        (silence, ReadTimeoutError),
+        (ProtocolError("broke"), UnreachableError),
+    ):
         response = FakeResponse(error)
         lines = ForwardedResponse(response).lines()
         assert next(lines) == EVENT.strip()
-        with pytest.raises(Unreachable) as raised:
+        with pytest.raises(UnreachableError) as raised:
             next(lines)
-        assert type(raised.value) is fault
+        assert type(raised.value) is expected
         assert response.closed is True
 
 
@@ -63,6 +67,6 @@ def test_a_watch_whose_connection_breaks_is_a_fault() -> None:
     response = FakeResponse(ProtocolError("Response ended prematurely"))
     watch = iter(WatchStream(response))
     assert next(watch).type == "ADDED"
-    with pytest.raises(Unreachable):
+    with pytest.raises(UnreachableError):
         next(watch)
     assert response.closed

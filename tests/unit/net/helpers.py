@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, ResponseStream
 from gpustack_delivery.redaction import Token
 
@@ -35,8 +35,8 @@ def get(http: Http, via: str, url: str, token: Token | None = None) -> bytes:
 
 
 def reason_of(call: Callable[..., object], *args: object) -> ResolutionReason:
-    """Return the reason of a call's HubFault, which must quote neither token nor body."""
-    with pytest.raises(HubFault) as caught:
+    """Return the reason of a call's SourceError, which must quote neither token nor body."""
+    with pytest.raises(SourceError) as caught:
         call(*args)
     text = f"{caught.value} {caught.value.detail}"
     assert "canary" not in text

@@ -15,7 +15,7 @@ import pytest
 
 from gpustack_delivery.net import connecting
 from gpustack_delivery.net.connecting import open_connection
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.net.open_requests import OpenRequest, tracked_by
 
 HOST = "hub.example"
@@ -92,7 +92,7 @@ def test_an_address_that_timed_out_is_tried_last(host: Host, scheme: str) -> Non
     mute = [host.good(), host.good()]
     http = Http(environment={}, timeout_seconds=5)  # a busy machine must get as far as connecting
     for port in (*mute, *mute):
-        with pytest.raises(TransportFault, match="a timeout"):
+        with pytest.raises(TransportError, match="a timeout"):
             http.call("GET", f"{scheme}://{HOST}/")
         assert connected_port() != port
     http.close()
@@ -179,7 +179,7 @@ def test_a_connection_that_is_reset_at_once_is_closed(
         connecting._Race, "_track", lambda _, *connections: made.extend(connections)
     )
     monkeypatch.setattr(connecting._Race, "close", reset)
-    with closing(Http(environment={})) as http, pytest.raises(TransportFault):
+    with closing(Http(environment={})) as http, pytest.raises(TransportError):
         http.call("GET", f"{scheme}://{HOST}/")
     assert {connection.fileno() for connection in made} == {-1}
     # Older Pythons leave the TLS socket to the garbage collector. conftest.py ignores that warning,

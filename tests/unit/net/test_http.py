@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from gpustack_delivery.net.http import CredentialFault, Http, TransportFault
+from gpustack_delivery.net.http import CredentialError, Http, TransportError
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.version import build_version
 from tests.unit.fakes import refusing_address
@@ -57,7 +57,7 @@ def test_call_body_is_bounded_also_when_compressed(http: Http) -> None:
     with Origin(handler) as origin:
         assert len(http.call("GET", origin.url, limit_bytes=1 << 20).body) == 1 << 20
         for target in ("/", "/bomb"):
-            with pytest.raises(TransportFault, match="a body over 0 MiB"):
+            with pytest.raises(TransportError, match="a body over 0 MiB"):
                 http.call("GET", origin.url + target, limit_bytes=(1 << 20) - 1)
 
 
@@ -107,10 +107,10 @@ def test_authorization_header_is_dropped_on_a_cross_host_redirect(http: Http) ->
 
 def test_a_redirect_loop_fails(http: Http) -> None:
     with Origin(lambda seen, wire: wire.respond(302, Location="/again")) as origin:
-        with pytest.raises(TransportFault, match="too many redirects"):
+        with pytest.raises(TransportError, match="too many redirects"):
             http.call("GET", origin.url)
         assert len(origin.seen) == 11
-        with pytest.raises(TransportFault, match="too many redirects"):
+        with pytest.raises(TransportError, match="too many redirects"):
             http.stream(origin.url)
 
 
@@ -187,7 +187,7 @@ def test_body_that_ends_early_is_a_fault(http: Http, broken: bytes) -> None:
     with Origin(handler) as origin:
         stream = http.stream(origin.url)
         got = bytearray()
-        with pytest.raises(TransportFault, match=r"a body that ended early|a connection failure"):
+        with pytest.raises(TransportError, match=r"a body that ended early|a connection failure"):
             read_all(stream, into=got)
         stream.close()
     assert got.startswith(b"12345")
@@ -205,7 +205,7 @@ def test_connection_errors_name_no_host_or_url(http: Http, via: str, response: b
             (f"{origin.url}/secret?signature=canary", "a connection failure"),
             (f"http://{address}", "a connection that was refused"),
         ):
-            with pytest.raises(TransportFault) as caught:
+            with pytest.raises(TransportError) as caught:
                 get(http, via, url)
             assert str(caught.value) == words
             assert "canary" not in caught.value.detail
@@ -218,7 +218,7 @@ def test_a_dns_failure_is_named(http: Http, via: str, monkeypatch: pytest.Monkey
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
-    with pytest.raises(TransportFault, match=r"^a host name that cannot be resolved$"):
+    with pytest.raises(TransportError, match=r"^a host name that cannot be resolved$"):
         get(http, via, "http://hub.example/x")
 
 
@@ -226,7 +226,7 @@ def test_a_dns_failure_is_named(http: Http, via: str, monkeypatch: pytest.Monkey
 def test_an_invalid_token_is_never_sent(http: Http, value: str) -> None:
     with Origin(lambda seen, wire: wire.respond(200)) as origin:
         for via in ("call", "stream"):
-            with pytest.raises(CredentialFault) as caught:
+            with pytest.raises(CredentialError) as caught:
                 get(http, via, origin.url, Token(value))
             assert value not in f"{caught.value!s}{caught.value.detail}"
     assert origin.seen == []

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.net.http import Http, OpenRequest, TransportFault
+from gpustack_delivery.net.http import Http, OpenRequest, TransportError
 from gpustack_delivery.redaction import Token
 from tests.unit.fakes import refusing_address
 from tests.unit.net.helpers import (
@@ -39,7 +39,7 @@ def test_an_unknown_ca_is_rejected_unless_configured_or_unverified(http: Http, v
     trusting = Http(ca_pem=ca_pem, environment={})
     unverified = Http(verify=False, environment={})
     with Origin(lambda seen, wire: wire.respond(200, b"ok"), tls=context) as origin:
-        with pytest.raises(TransportFault, match="a certificate of an unknown authority"):
+        with pytest.raises(TransportError, match="a certificate of an unknown authority"):
             get(http, via, origin.url)
         for client in (trusting, unverified):
             assert get(client, via, origin.url) == b"ok"
@@ -78,7 +78,7 @@ def test_https_goes_through_the_proxy_by_name(via: str, monkeypatch: pytest.Monk
         client = Http(proxy=proxy.url, no_proxy="direct.example", ca_pem=ca_pem, environment={})
         assert get(client, via, "https://hub.example/x", TOKEN) == b"ok"
         monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror))
-        with pytest.raises(TransportFault, match=r"^a host name"):  # not "the proxy: …"
+        with pytest.raises(TransportError, match=r"^a host name"):  # not "the proxy: …"
             client.call("GET", "https://direct.example:1/x")
         client.close()
         assert [seen.target for seen in proxy.seen] == ["hub.example:443"]
@@ -108,7 +108,7 @@ def test_proxy_errors_are_attributed_to_the_proxy(
         url = proxy.url if response else f"http://{address}"
         client = Http(proxy=url, environment={})
         target = "https://hub.example/x"
-        with pytest.raises(TransportFault) as raised:
+        with pytest.raises(TransportError) as raised:
             get(client, via, target)
         client.close()
     assert str(raised.value) == words
@@ -157,7 +157,7 @@ def test_a_request_can_be_aborted_at_any_stage(when: str, *, tls: bool) -> None:
     with Origin(handler, tls=context if tls else None) as origin:
         watchdog = threading.Thread(target=abort)
         watchdog.start()
-        with pytest.raises(TransportFault):
+        with pytest.raises(TransportError):
             send_request()
         reached.set()
         watchdog.join()
@@ -203,7 +203,7 @@ def test_a_request_is_not_repeated_if_the_server_closes_a_new_connection(
     http: Http, via: str
 ) -> None:
     with Origin(lambda seen, wire: HANG_UP) as origin:
-        with pytest.raises(TransportFault, match="a connection"):
+        with pytest.raises(TransportError, match="a connection"):
             get(http, via, origin.url)
         assert len(origin.seen) == 1
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import responses
 
-from gpustack_delivery.errors import HostFault
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.errors import HostError
+from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.worker.plugin_port import PluginPort
 from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter, tls_context_and_ca
@@ -50,7 +50,7 @@ def endless(first: bytes, again: bytes, wire: ResponseWriter) -> None:
 def test_an_endless_response_times_out(http: Http, what: str) -> None:
     with (
         Origin(lambda seen, wire: endless(*ENDLESS[what], wire)) as origin,
-        pytest.raises(TransportFault, match="a timeout"),
+        pytest.raises(TransportError, match="a timeout"),
     ):
         http.call("GET", origin.url)
 
@@ -58,7 +58,7 @@ def test_an_endless_response_times_out(http: Http, what: str) -> None:
 def test_proxy_that_never_opens_the_tunnel_is_a_timeout() -> None:
     with Origin(lambda seen, wire: endless(*ENDLESS["a header"], wire)) as proxy:
         http = Http(environment={"HTTPS_PROXY": proxy.url}, timeout_seconds=0.2)
-        with pytest.raises(TransportFault, match="a timeout"):
+        with pytest.raises(TransportError, match="a timeout"):
             http.call("GET", "https://hub.invalid/")
         http.close()
 
@@ -69,7 +69,7 @@ def test_an_endless_plugin_response_times_out(what: str) -> None:
     terms, _ = tls_context_and_ca()
     with (
         Origin(lambda seen, wire: endless(*ENDLESS[what], wire), terms) as plugin,
-        pytest.raises(HostFault),
+        pytest.raises(HostError),
     ):
         PluginPort().read("127.0.0.1", plugin.port, timeout_seconds=0.3)
 
@@ -95,7 +95,7 @@ def test_a_timeout_extends_the_next_read_timeout_but_not_the_connect_timeout() -
         for _ in waits:
             with (
                 closing(Http(environment={}, slow_servers=slow)) as http,
-                pytest.raises(TransportFault, match="a timeout"),
+                pytest.raises(TransportError, match="a timeout"),
             ):
                 http.call("GET", url)
         sent: list[Any] = [call.request for call in web.calls]

@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.net.http import Http, TransportError
 from tests.unit.download.harness import SEGMENT, EngineHarness, entry, pattern
 from tests.unit.net.helpers import (
     call_and_stream,
@@ -39,7 +39,7 @@ def test_truncated_headers_are_a_transport_fault(http: Http, what: str, via: str
     remaining = list(cuts)
     with Origin(handler) as origin:
         for _ in cuts:
-            with pytest.raises(TransportFault):
+            with pytest.raises(TransportError):
                 get(http, via, origin.url)
         assert all(seen.target == "/" for seen in origin.seen)
 

@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from gpustack_delivery.net.http import Http, OpenRequest, TransportFault
+from gpustack_delivery.net.http import Http, OpenRequest, TransportError
 from tests.unit.net.helpers import call_and_stream, get
 from tests.unit.origin import HANG_UP, Origin, ReceivedRequest, ResponseWriter, tls_context_and_ca
 
@@ -60,6 +60,6 @@ def test_a_stalled_request_can_be_aborted(client: Http) -> None:
         while left:
             left -= stream.read_into(view)
         open_request.abort()
-        with pytest.raises(TransportFault) as raised:
+        with pytest.raises(TransportError) as raised:
             stream.read_into(view)
     assert "timeout" not in str(raised.value)

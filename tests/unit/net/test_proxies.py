@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.net.proxies import ProxyRule
 
 PROXY = "http://proxy.example:3128"
@@ -81,12 +81,12 @@ def test_configured_proxy_is_only_for_https() -> None:
     ],
 )
 def test_proxy_that_cannot_be_used_is_refused(proxy: str) -> None:
-    with pytest.raises(ConfigurationFault, match="must be an http or https URL with a host"):
+    with pytest.raises(ConfigurationError, match="must be an http or https URL with a host"):
         ProxyRule.configured(proxy, "")
 
 
 def test_proxy_credentials_are_rejected_and_not_quoted() -> None:
-    with pytest.raises(ConfigurationFault, match="must not carry") as caught:
+    with pytest.raises(ConfigurationError, match="must not carry") as caught:
         ProxyRule.configured("http://user:hunter2@p:1", "")
     assert "hunter2" not in f"{caught.value}{caught.value.detail}"
 
@@ -129,6 +129,6 @@ def test_http_proxy_is_ignored_under_cgi() -> None:
 
 
 def test_an_invalid_proxy_variable_is_named_without_its_value() -> None:
-    with pytest.raises(ConfigurationFault, match="HTTPS_PROXY") as caught:
+    with pytest.raises(ConfigurationError, match="HTTPS_PROXY") as caught:
         ProxyRule.of_environment({"HTTPS_PROXY": "socks5://user:hunter2@p:1"})
     assert "hunter2" not in str(caught.value)

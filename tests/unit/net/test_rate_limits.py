@@ -8,8 +8,8 @@ from email.utils import formatdate
 import pytest
 from requests.structures import CaseInsensitiveDict
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.net.http import Http, RateLimited
+from gpustack_delivery.errors import ResolutionReason, SourceError
+from gpustack_delivery.net.http import Http, RateLimitedError
 from gpustack_delivery.net.rate_limits import RateLimits, leaving_a_reserve, requested_pause
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.huggingface import HuggingFace
@@ -79,12 +79,12 @@ def test_no_request_is_sent_before_the_reset() -> None:
     with Origin(handler) as origin:
         hub = HuggingFace(origin.url, first)
         for _ in range(3):
-            with pytest.raises(HubFault, match="the rate limit is used up, HTTP 429") as caught:
+            with pytest.raises(SourceError, match="the rate limit is used up, HTTP 429") as caught:
                 hub.resolve("org/model", "main", None)
             assert caught.value.reason is ResolutionReason.SOURCE_UNAVAILABLE
             assert caught.value.answered is True
             assert caught.value.pause_seconds == 244
-        with pytest.raises(RateLimited):
+        with pytest.raises(RateLimitedError):
             second.stream(f"{origin.url}/api/models/org/other")
         assert len(origin.seen) == 1
         second.stream(f"{origin.url}/org/model/resolve/{COMMIT}/api/a").close()
@@ -92,7 +92,7 @@ def test_no_request_is_sent_before_the_reset() -> None:
         second.call("GET", f"{origin.url}/api/models/org/model", token=Token("mine"))
         assert len(origin.seen) == 4
         clock.advance(243.9)
-        with pytest.raises(RateLimited):
+        with pytest.raises(RateLimitedError):
             second.call("GET", f"{origin.url}/api/models/org/other")
         clock.advance(0.2)
         assert second.call("GET", f"{origin.url}/api/models/org/other").status == 429
@@ -105,7 +105,7 @@ def test_a_successful_response_can_exhaust_the_limit() -> None:
     spent = '"resolvers";r=0;t=9'
     with Origin(lambda seen, wire: wire.respond(200, b"", RateLimit=spent)) as origin:
         assert http.call("GET", origin.url).status == 200
-        with pytest.raises(RateLimited):
+        with pytest.raises(RateLimitedError):
             http.call("GET", origin.url)
         assert len(origin.seen) == 1
     http.close()

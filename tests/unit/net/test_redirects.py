@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.net.redirects import RedirectChain, RedirectRefused
+from gpustack_delivery.net.redirects import RedirectChain, RedirectRefusedError
 from gpustack_delivery.redaction import Token
 
 START = "https://hub.example/a/b"
@@ -81,6 +81,6 @@ def test_only_a_redirect_status_with_a_location_is_followed(
     "location", ["ftp://x/", "file:///etc/passwd", "https://[x/", "https://h:99999/"]
 )
 def test_an_invalid_target_is_refused(location: str) -> None:
-    with pytest.raises(RedirectRefused) as caught:
+    with pytest.raises(RedirectRefusedError) as caught:
         RedirectChain(START, None).follow(302, location)
     assert location not in str(caught.value)

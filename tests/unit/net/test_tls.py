@@ -19,10 +19,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 from urllib3.util import ssl_
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.httpd.certificates import KeyPair, server_context
 from gpustack_delivery.kube.client import connect
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.net.http import Http, TransportError
 from tests.unit.origin import Origin
 
 
@@ -157,5 +157,5 @@ def test_nonconforming_and_intermediate_cas_are_accepted(
 def test_each_rejection_has_its_own_message(
     send_request: Callable[[Signed, str], None], certificate: Signed, words: str
 ) -> None:
-    with pytest.raises((TransportFault, Unreachable), match=words):
+    with pytest.raises((TransportError, UnreachableError), match=words):
         send_request(certificate, ROOT.pem)

@@ -8,14 +8,14 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from gpustack_delivery.download.limits import TransferAborted
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.api_types.node_store import ByteSource
+from gpustack_delivery.api_types.patterns import FileSelection
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.download.limits import TransferAbortedError
 from gpustack_delivery.download.source import Body, Wanted
-from gpustack_delivery.errors import AttemptFault, HubFault
+from gpustack_delivery.errors import AttemptError, SourceError
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.node_store import ByteSource
-from gpustack_delivery.vocabulary.patterns import FileSelection
-from gpustack_delivery.vocabulary.sources import HubKind
 
 
 def manifest_of(files: dict[str, bytes]) -> Manifest:
@@ -34,13 +34,13 @@ class FakeHub:
         self.repositories: dict[str, dict[str, bytes]] = {}
         self.gate = threading.Event()
         self.gate.set()
-        self.listing_fault: HubFault | None = None
-        self.fetch_fault: AttemptFault | None = None
-        self.fault_of_token: Callable[[Token | None], HubFault | None] = lambda token: None
+        self.listing_fault: SourceError | None = None
+        self.fetch_fault: AttemptError | None = None
+        self.fault_of_token: Callable[[Token | None], SourceError | None] = lambda token: None
         self.listed: list[tuple[str, str, Token | None]] = []
         self.fetched: list[str] = []
         self.sampled: list[tuple[str, Token | None]] = []
-        self.sample_fault: AttemptFault | None = None
+        self.sample_fault: AttemptError | None = None
         self.tokens: list[Token | None] = []
         self.open_requests: list[FakeOrigin] = []
         self.closed = 0
@@ -167,9 +167,9 @@ class _Download:
                 hub.open_requests.append(self._origin)
         while not hub.gate.wait(0.01):
             if self._wanted.open_request.aborted:
-                raise TransferAborted  # not a failure: a stalled request is retried at once
+                raise TransferAbortedError  # not a failure: a stalled request is retried at once
         if hub.fetch_fault is not None:
-            raise AttemptFault(hub.fetch_fault.reason, str(hub.fetch_fault))
+            raise AttemptError(hub.fetch_fault.reason, str(hub.fetch_fault))
 
     def close(self) -> None:
         if self._counted:

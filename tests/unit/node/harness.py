@@ -14,20 +14,20 @@ from typing import Any
 import grpc
 
 from emulator.folders import remove_folder
-from gpustack_delivery.csi_wire import csi_pb2
-from gpustack_delivery.node.collector import CollectionResult
-from gpustack_delivery.node.configuration import NOT_CONFIGURED
-from gpustack_delivery.node.hub_clients import HubClientFactory
-from gpustack_delivery.node.plugin import Plugin, PluginOptions
-from gpustack_delivery.ports import Clock
-from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.resources import (
     CONFIG_MAPS,
     EVENTS,
     MODEL_ARTIFACTS,
     NODE_MODEL_STORES,
     Json,
 )
+from gpustack_delivery.csi_wire import csi_pb2
+from gpustack_delivery.node.collector import CollectionResult
+from gpustack_delivery.node.configuration import NOT_CONFIGURED
+from gpustack_delivery.node.hub_clients import HubClientFactory
+from gpustack_delivery.node.plugin import Plugin, PluginOptions
+from gpustack_delivery.ports import Clock
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import FakeDisk, FakeMounts, ManualClock

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, ResolutionReason
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import AttemptError, FailureReason, ResolutionReason, SourceError
 from gpustack_delivery.node import attempts
 from gpustack_delivery.node.attempt_state import SOURCE_TURN_SECONDS
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from spec_tests.waiting import eventually
 from tests.unit.node.fake_hub import FakeOrigin
 from tests.unit.node.harness import NodeHarness
@@ -47,10 +47,10 @@ def test_a_refused_artifact_falls_back_to_the_next(node: NodeHarness) -> None:
     node.add_artifact("copy", "team-b", repository="other/copy")
     both_joined = threading.Event()
 
-    def check_token(token: Token | None) -> HubFault | None:
+    def check_token(token: Token | None) -> SourceError | None:
         if token == Token("bad"):
             both_joined.wait(20)
-            return HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 403")
+            return SourceError(ResolutionReason.ACCESS_DENIED, "HTTP 403")
         return None
 
     node.hub.fault_of_token = check_token
@@ -92,7 +92,7 @@ def test_the_next_artifact_needs_no_second_reservation(
     def gated(origin: FakeOrigin, wanted: Any) -> Any:
         both_joined.wait(20)
         if origin.credential() == Token("not accepted"):
-            raise AttemptFault(FailureReason.ACCESS_DENIED, "HTTP 403")
+            raise AttemptError(FailureReason.ACCESS_DENIED, "HTTP 403")
         return open_(origin, wanted)
 
     monkeypatch.setattr(FakeOrigin, "open", gated)
@@ -106,7 +106,9 @@ def test_the_next_artifact_needs_no_second_reservation(
 def test_a_missing_commit_is_an_integrity_mismatch(node: NodeHarness) -> None:
     """The status gives the reason and does not name the repository."""
     digest = node.add_artifact()
-    gone = HubFault(ResolutionReason.REVISION_NOT_FOUND, "HTTP 404", detail="https://hub/org/name")
+    gone = SourceError(
+        ResolutionReason.REVISION_NOT_FOUND, "HTTP 404", detail="https://hub/org/name"
+    )
     node.hub.listing_fault = gone
     node.start()
     eventually(lambda: "failed, IntegrityMismatch: " in node.publish(digest)[1], "the failure")
@@ -166,7 +168,7 @@ def test_a_denial_says_when_no_token_was_sent(node: NodeHarness, token: str) -> 
     An artifact's Secret reaches the node only if the volume names it too.
     """
     digest = node.add_artifact()
-    node.hub.fault_of_token = lambda _: HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 401")
+    node.hub.fault_of_token = lambda _: SourceError(ResolutionReason.ACCESS_DENIED, "HTTP 401")
     node.start()
     eventually(lambda: "AccessDenied" in node.publish(digest, token=token)[1])
     assert ("nodePublishSecretRef" in node.publish(digest, token=token)[1]) == (not token)
@@ -232,7 +234,7 @@ def test_a_rate_limit_shows_in_the_progress(
     """The mount call's error and the log say that the listing waits for the hub's rate limit."""
     digest = node.add_artifact()
     reason = ResolutionReason.SOURCE_UNAVAILABLE
-    node.hub.listing_fault = HubFault(reason, "HTTP 429", pause_seconds=100)
+    node.hub.listing_fault = SourceError(reason, "HTTP 429", pause_seconds=100)
     node.start()
     eventually(lambda: "listing the files; waiting until" in node.publish(digest)[1], "the wait")
     assert "as the source asks: HTTP 429" in caplog.text
@@ -241,7 +243,7 @@ def test_a_rate_limit_shows_in_the_progress(
 def test_only_the_pod_learns_which_file_is_wrong(node: NodeHarness) -> None:
     """The Pod's Event names the file, but the cluster-wide NodeModelStore status does not."""
     digest = node.add_artifact(files={"weights/model.bin": b"weights"})
-    node.hub.fetch_fault = AttemptFault(FailureReason.INTEGRITY_MISMATCH, "other bytes")
+    node.hub.fetch_fault = AttemptError(FailureReason.INTEGRITY_MISMATCH, "other bytes")
     node.start()
     eventually(lambda: "IntegrityMismatch" in node.publish(digest)[1], "the failure")
     (event,) = eventually(lambda: node.events("ModelFailed"), "the Event")

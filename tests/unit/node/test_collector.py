@@ -12,10 +12,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
+from gpustack_delivery.errors import AttemptError
 from gpustack_delivery.node.attempts import Attempts
 from gpustack_delivery.node.collector import FixedNeed
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
 from tests.unit.node.csi.test_waiting_calls import start_waiting_call
 from tests.unit.node.harness import NODE, NodeHarness
@@ -258,7 +258,7 @@ def test_unused_trees_are_removed_when_inodes_are_short(
     monkeypatch.setattr(os, "statvfs", statvfs)
     outcome = nullcontext()
     if not fits:
-        outcome = pytest.raises(AttemptFault, match="123 more inodes, and too few are free")
+        outcome = pytest.raises(AttemptError, match="123 more inodes, and too few are free")
     with outcome:
         node.plugin._collector.reserve("new", FixedNeed(0, files))
     assert [node.tree(digest).exists() for digest in old] == [not fits, True]

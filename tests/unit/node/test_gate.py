@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.decisions.node.access import REFUSAL
-from gpustack_delivery.vocabulary.resources import Json
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NodeHarness
 

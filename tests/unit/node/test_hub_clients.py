@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.node.hub_clients import HubClientFactory
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.sources import HubKind
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def test_each_kind_of_source_has_its_hub(factory: HubClientFactory) -> None:
     )
     client.close()
     bare = factory(HubAccess("https://hub.example"), "")
-    with pytest.raises(ConfigurationFault, match="ModelScope endpoint"):
+    with pytest.raises(ConfigurationError, match="ModelScope endpoint"):
         bare.hub(HubKind.MODEL_SCOPE)
     bare.close()
 
@@ -48,6 +48,6 @@ def test_each_kind_of_source_has_its_hub(factory: HubClientFactory) -> None:
 def test_an_invalid_hub_configuration_is_refused_when_it_is_applied(
     factory: HubClientFactory, access: HubAccess, bundle: str
 ) -> None:
-    """Creating a hub client with a SOCKS proxy or a bad CA bundle raises `ConfigurationFault`."""
-    with pytest.raises(ConfigurationFault):
+    """Creating a hub client with a SOCKS proxy or a bad CA bundle raises `ConfigurationError`."""
+    with pytest.raises(ConfigurationError):
         factory(access, bundle)

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from gpustack_delivery.csi_wire import csi_pb2
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.node.csi.socket_server import driver_name
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NODE, NodeHarness
@@ -83,7 +83,7 @@ def test_a_reported_reference_is_withdrawn_when_the_mount_fails(node: NodeHarnes
     def bind(source: Path, target: Path) -> None:
         node.plugin._reporter._trigger.fire()
         eventually(lambda: node.model(digest).get("referenced"), "the report")
-        raise HostFault("mount failed")
+        raise HostError("mount failed")
 
     node.mounts.bind_read_only = bind  # type: ignore[method-assign]
     assert node.publish(digest, "u2")[0] == "INTERNAL"

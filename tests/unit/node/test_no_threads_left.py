@@ -14,7 +14,7 @@ from threading import Thread
 import pytest
 
 from emulator.clock import ManualClock
-from gpustack_delivery.errors import AttemptFault, ConfigurationFault, FailureReason, HostFault
+from gpustack_delivery.errors import AttemptError, ConfigurationError, FailureReason, HostError
 from gpustack_delivery.node.csi.socket_server import WORKERS, SocketServer
 from gpustack_delivery.sources.hub_timeouts import HubTimeouts
 from spec_tests.waiting import eventually
@@ -77,7 +77,7 @@ def test_a_download_uses_fewer_threads_or_fails_with_the_reason(
         running = engine.start(*targets)
         eventually(lambda: running.done, "an end")
         fault = running.outcome()
-        if isinstance(fault, AttemptFault):
+        if isinstance(fault, AttemptError):
             assert fault.reason == FailureReason.SOURCE_UNAVAILABLE
             assert str(fault) == MESSAGE
             assert limit.refused
@@ -106,7 +106,7 @@ def test_a_listing_does_not_start_without_its_timeout_thread(limit: ThreadLimit)
     """If its timer thread cannot start, `hub_call` raises before any request. Later calls work."""
     timeouts = HubTimeouts(ManualClock())
     limit.allow(0)
-    with pytest.raises(HostFault, match=MESSAGE), timeouts.hub_call():
+    with pytest.raises(HostError, match=MESSAGE), timeouts.hub_call():
         pytest.fail("it began")
     limit.lift()
     with timeouts.hub_call() as open_request:
@@ -135,7 +135,7 @@ def test_a_start_without_enough_threads_fails(
     """The error names podPidsLimit, and no thread is left running."""
     server = SocketServer(tmp_path / "s.sock", {})
     limit.allow(left, "s.sock")
-    with pytest.raises(ConfigurationFault, match="podPidsLimit"):
+    with pytest.raises(ConfigurationError, match="podPidsLimit"):
         server.start()
     eventually(lambda: not any("s.sock" in thread.name for thread in threading.enumerate()))
 

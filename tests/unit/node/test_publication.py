@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.node import attempts
 from gpustack_delivery.store.layout import LAYOUT, hex_of
 from spec_tests.waiting import eventually
@@ -81,7 +81,7 @@ def queued(node):
 
 def backing_off(node):
     node.add_artifact()
-    node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.fetch_fault = AttemptError(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: "failed, SourceUnavailable" in node.publish(DIGEST)[1], "the failure")
     assert (node.cache / "partial" / hex_of(DIGEST)).is_dir()

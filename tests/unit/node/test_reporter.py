@@ -7,10 +7,10 @@ import threading
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, Conflict
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
+from gpustack_delivery.errors import ConfigurationError, ConflictError
 from gpustack_delivery.node import report_trigger
 from gpustack_delivery.node.report_trigger import BURST
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NODE, NodeHarness
 
@@ -46,7 +46,7 @@ def test_a_missing_ca_bundle_is_an_invalid_configuration_until_it_comes(node: No
 @pytest.mark.parametrize(
     ("error", "message"),
     [
-        (ConfigurationFault("the CA bundle holds no certificate"), "holds no certificate"),
+        (ConfigurationError("the CA bundle holds no certificate"), "holds no certificate"),
         (TypeError("secret"), "the plugin's log says why: TypeError"),
     ],
 )
@@ -106,7 +106,7 @@ def test_repeated_conflicts_trigger_another_reconcile(node: NodeHarness) -> None
     def conflict(*args: object, **kwargs: object) -> object:
         tries.append(1)
         if len(tries) < 5:
-            raise Conflict("moved on", code=409)
+            raise ConflictError("moved on", code=409)
         return update(*args, **kwargs)  # type: ignore[arg-type]
 
     node.kube.update = conflict  # type: ignore[assignment]

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, ResolutionReason
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
+from gpustack_delivery.errors import AttemptError, FailureReason, ResolutionReason, SourceError
 from gpustack_delivery.store.checks.inspection import Inspection
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.ledger.waiting_volumes import WaitingVolumes
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
 from spec_tests.waiting import eventually
 from tests.unit.node.csi.test_waiting_calls import start_waiting_call
 from tests.unit.node.harness import NodeHarness
@@ -96,7 +96,7 @@ def test_an_artifact_with_a_secret_waits_for_kubelet(node: NodeHarness, digest: 
 def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> None:
     """A new hub endpoint restarts a failed download, without its backoff or a new mount call."""
     digest = node.add_artifact()
-    node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.listing_fault = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: node.publish(digest)[0] == "UNAVAILABLE", "the failure")
     node.hub.listing_fault = None
@@ -107,7 +107,7 @@ def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> No
 def test_a_correction_while_the_plugin_is_down_ends_the_backoff(node: NodeHarness) -> None:
     """A changed hub endpoint ends the backoff, but a restart alone does not."""
     digest = node.add_artifact()
-    node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.listing_fault = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: "503" in node.publish(digest)[1], "the failure")
     node.hub.listing_fault = None
@@ -140,7 +140,7 @@ def test_turning_peer_sync_on_ends_the_backoff_of_a_model_without_a_source(
     node: NodeHarness,
 ) -> None:
     digest = node.add_artifact()
-    node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.listing_fault = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: "503" in node.publish(digest)[1], "the failure")
     node.hub.listing_fault = None
@@ -183,7 +183,7 @@ def test_an_unreadable_folder_of_one_pod_does_not_delay_the_next(
 ) -> None:
     first = node.add_artifact()
     second = node.add_artifact("other", repository="org/other", files={"a": b"other"})
-    node.hub.listing_fault = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.listing_fault = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: "503" in node.publish(first, "u1")[1], "the first failure")
     eventually(lambda: "503" in node.publish(second, "u2", name="other")[1], "the second failure")
@@ -205,7 +205,7 @@ def test_a_stalled_download_moves_to_the_corrected_hub(node: NodeHarness) -> Non
 def test_a_failure_of_the_previous_hub_starts_no_backoff(node: NodeHarness) -> None:
     digest = node.start_blocked_download()
     change_hub(node)
-    node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.fetch_fault = AttemptError(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.hub.gate.set()
     eventually(lambda: node.model(digest).get("state") == "Failed", "the failure")
     assert len(node.hub.listed) == 2

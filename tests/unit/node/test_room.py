@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions.node.room import Holders, Room, Shortage
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.ports import FilesystemUsage
 from gpustack_delivery.store.files import disk_fault
 from gpustack_delivery.store.layout import hex_of
-from gpustack_delivery.vocabulary.wire import format_time
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NodeHarness
 from tests.unit.node.tight_disk import KIB, TightDisk
@@ -72,7 +72,7 @@ def test_models_give_way_while_the_api_server_fails(
     disk: TightDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> None:
-        raise ApiFault("the API server is away")
+        raise KubeError("the API server is away")
 
     disk.leave_unused(a=300, b=300)
     monkeypatch.setattr(disk.node.kube, "update", fail)

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.node_store import Watermarks
 from gpustack_delivery.node import scrubber
 from gpustack_delivery.store import ingest, views
 from gpustack_delivery.store.checks import comparing, tree_check
 from gpustack_delivery.store.checks.judging import INTACT, Judgement
 from gpustack_delivery.store.planning import CollectionInputs, plan
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.node_store import Watermarks
 from spec_tests.waiting import eventually
 from tests.unit.fakes import open_files
 from tests.unit.node.harness import COMMIT, NodeHarness, read_files

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, FailureReason, HubFault, ResolutionReason
+from gpustack_delivery.errors import AttemptError, FailureReason, ResolutionReason, SourceError
 from gpustack_delivery.node.delivery import Delivery
 from gpustack_delivery.redaction import Token
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import COMMIT, NodeHarness
 
 TEAM_B: dict[str, Any] = {"namespace": "team-b", "name": "copy"}
-DOWN = HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+DOWN = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
 
 
 def fail(node: NodeHarness, digest: str, pod: str = "u1", **fields: Any) -> float:
@@ -28,11 +28,11 @@ def fail(node: NodeHarness, digest: str, pod: str = "u1", **fields: Any) -> floa
     return round(record.retry_at - node.clock.now())
 
 
-def only_good(token: Token | None) -> HubFault | None:
+def only_good(token: Token | None) -> SourceError | None:
     """Return an access denial for every token except "good", and None for that one."""
     if token == Token("good"):
         return None
-    return HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 403")
+    return SourceError(ResolutionReason.ACCESS_DENIED, "HTTP 403")
 
 
 def test_an_artifact_that_gains_a_commit_skips_its_backoff_even_after_a_restart(
@@ -134,7 +134,7 @@ def test_only_an_attempt_that_gets_further_than_all_before_resets_the_backoff(
 
     def run(delivery: Delivery) -> None:
         delivery.attempt.listed(1000, next(kept))
-        raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 502")
+        raise AttemptError(FailureReason.SOURCE_UNAVAILABLE, "HTTP 502")
 
     monkeypatch.setattr(Delivery, "run", run)
     digest = node.add_artifact()

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from emulator.clock import ManualClock
+from gpustack_delivery.api_types.node_store import ByteSource, NodeStoreStatus
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest
 from gpustack_delivery.decisions.node.reporting import is_stalled
 from gpustack_delivery.node.attempt_state import AttemptProgress
 from gpustack_delivery.node.stalls import Stalls
-from gpustack_delivery.vocabulary.node_store import ByteSource, NodeStoreStatus
 from tests.unit.node.harness import NodeHarness
 
 BLOCKED = "gpustack_model_manager_blocked_pods"

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.peers.options import PeerOptions
 from gpustack_delivery.store.layout import LAYOUT
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import FILES, NODE, NodeHarness
 
@@ -24,7 +24,7 @@ def all_paths(root: Path) -> list[str]:
 
 def assert_start_fails(node: NodeHarness, match: str, **options: Any) -> None:
     """Check that the start fails with a one-line message."""
-    with pytest.raises(ConfigurationFault, match=match) as caught:
+    with pytest.raises(ConfigurationError, match=match) as caught:
         node.start(**options)
     assert "\n" not in str(caught.value)
 
@@ -84,7 +84,7 @@ def test_a_socket_path_that_is_too_long_is_refused(node: NodeHarness) -> None:
     """The start fails before any file is created."""
     node.socket = node.kubelet / ("x" * 100) / "csi.sock"
     before = all_paths(node.root)
-    with pytest.raises(ConfigurationFault, match="bytes long"):
+    with pytest.raises(ConfigurationError, match="bytes long"):
         node.start()
     assert all_paths(node.root) == before
 

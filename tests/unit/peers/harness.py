@@ -12,11 +12,14 @@ from typing import Any, Final
 import pytest
 
 from emulator.clock import ManualClock
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.api_types.node_store import ZONE_LABEL, ByteSource
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.decisions.line.order import rank
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Wanted
-from gpustack_delivery.errors import AttemptFault
+from gpustack_delivery.errors import AttemptError
 from gpustack_delivery.peers.client import PeerSource
 from gpustack_delivery.peers.options import PeerOptions
 from gpustack_delivery.peers.sync import PeerSync
@@ -24,9 +27,6 @@ from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.trees import Trees
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.node_store import ZONE_LABEL, ByteSource
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from spec_tests.targets.loopback import free_port
 from tests.unit.download.harness import MemorySource, entry, pattern
 from tests.unit.emulated_kube import EmulatedKube
@@ -79,7 +79,7 @@ class Node:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name, self.port = name, free_port()
         self.received = Counter[ByteSource]()
-        self.fault: AttemptFault | None = None
+        self.fault: AttemptError | None = None
         self.reports = True
         self.zone = ""
         self.hub: MemorySource | None = MemorySource(cluster.clock, FILES, name="")
@@ -186,7 +186,7 @@ class Node:
                     steering.steer(transfer, self._sample if self.hub else None)
                     transfer.finish()
                 self._publish(ingest)
-        except AttemptFault as fault:
+        except AttemptError as fault:
             self.fault = fault
 
     def _publish(self, ingest: Ingest) -> None:
@@ -224,7 +224,7 @@ class Cluster(ExitStack):
         self.clock = ManualClock()
         self.kube = EmulatedKube()
         self.piece_bytes = PIECE
-        self.sample_fault: AttemptFault | None = None
+        self.sample_fault: AttemptError | None = None
 
     def nodes(self, count: int) -> list[Node]:
         """Return new nodes, in the order in which they pass a download on to each other."""

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.errors import AttemptError
 from gpustack_delivery.peers.client import PeerClient
 from gpustack_delivery.peers.messages import ProgressRequest
 from gpustack_delivery.peers.options import PeerOptions
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from tests.unit.origin import Origin
 
 GOOD = {"path": "a", "size": 3, "digest": "sha256:" + "b" * 64}
@@ -55,7 +55,7 @@ def test_an_invalid_listing_is_a_peer_failure(peers: PeerClient, answer: bytes) 
     """A peer's bad response must not fail the download, which can try the next source."""
     with (
         Origin(lambda seen, wire: wire.respond(200, answer)) as origin,
-        pytest.raises(AttemptFault),
+        pytest.raises(AttemptError),
     ):
         peers.listing(origin.url, DIGEST)
 
@@ -66,7 +66,7 @@ def test_an_invalid_listing_is_a_peer_failure(peers: PeerClient, answer: bytes) 
 )
 def test_malformed_progress_or_roster_is_a_peer_failure(peers: PeerClient, answer: bytes) -> None:
     with Origin(lambda seen, wire: wire.respond(200, answer)) as origin:
-        with pytest.raises(AttemptFault):
+        with pytest.raises(AttemptError):
             peers.progress(origin.url, DIGEST, ProgressRequest(), peers.progress_seconds)
-        with pytest.raises(AttemptFault):
+        with pytest.raises(AttemptError):
             peers.roster(origin.url, DIGEST)

@@ -7,14 +7,14 @@ from contextlib import closing
 
 import pytest
 
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS
 from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS
 from gpustack_delivery.download.cancellation import Cancellation
-from gpustack_delivery.errors import AttemptFault, FailureReason, Unreachable
+from gpustack_delivery.errors import AttemptError, FailureReason, UnreachableError
 from gpustack_delivery.peers.client import PeerClient
 from gpustack_delivery.peers.directory import SMALL_FLEET, Directory
 from gpustack_delivery.peers.messages import Roster
 from gpustack_delivery.peers.options import PeerOptions
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS
 from spec_tests.targets.loopback import free_port
 from tests.unit.peers.harness import MANIFEST, NAMESPACE, Cluster, put_plugin, put_status
 from tests.unit.silent import SilentServer
@@ -110,7 +110,7 @@ def test_a_node_waits_for_a_slow_listing_plugin(cluster):
     """
     fill(cluster)
     put_plugin(cluster.kube, "a", cluster.enter_context(SilentServer()).port)
-    with pytest.raises(AttemptFault, match="no other plugin lists"):
+    with pytest.raises(AttemptError, match="no other plugin lists"):
         directory_of(cluster).look_up(DIGEST)
     assert cluster.kube.count(f"list {NODE_MODEL_STORES.plural}") == 0
 
@@ -126,8 +126,8 @@ def test_a_lookup_fails_if_the_api_server_fails_the_listing_plugin(cluster: Clus
     cluster.node("a")
     fill(cluster)
     stores = f"list {NODE_MODEL_STORES.plural}"
-    cluster.kube.failing[stores] = Unreachable("no answer")
-    with pytest.raises(AttemptFault):
+    cluster.kube.failing[stores] = UnreachableError("no answer")
+    with pytest.raises(AttemptError):
         directory_of(cluster).look_up(DIGEST)
     assert cluster.kube.count(stores) == 1
 
@@ -139,7 +139,7 @@ def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
     directory = directory_of(cluster)
     cancellation = Cancellation()
     cancellation.cancel()
-    with cancellation.aborts_requests(), pytest.raises(AttemptFault) as caught:
+    with cancellation.aborts_requests(), pytest.raises(AttemptError) as caught:
         directory.look_up(DIGEST)
     assert caught.value.reason is FailureReason.CANCELED
     assert not directory.in_cooldown(f"{lister.url}/nodes")

@@ -8,7 +8,7 @@ import pytest
 
 from gpustack_delivery.decisions.line import shares
 from gpustack_delivery.decisions.line.order import rank
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.peers import served_downloads
 from gpustack_delivery.peers.served_downloads import ServedDownload
 from tests.unit.download.harness import pattern
@@ -53,7 +53,7 @@ def test_the_share_of_a_dead_helper_is_resumed(cluster, line):
 
 def test_a_helper_with_hub_errors_loses_only_its_share(cluster, line):
     def fail(_):
-        raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE)
+        raise AttemptError(FailureReason.SOURCE_UNAVAILABLE)
 
     hub_of(line[-1]).open = fail
     start(line)
@@ -63,7 +63,7 @@ def test_a_helper_with_hub_errors_loses_only_its_share(cluster, line):
 
 def test_helpers_do_not_hide_that_the_hub_refuses_the_head(cluster, line):
     def refuse(_):
-        raise AttemptFault(FailureReason.ACCESS_DENIED)
+        raise AttemptError(FailureReason.ACCESS_DENIED)
 
     for node in line:
         hub_of(node).open = refuse
@@ -74,7 +74,7 @@ def test_helpers_do_not_hide_that_the_hub_refuses_the_head(cluster, line):
 
 def test_a_helper_that_had_hub_errors_can_still_replace_its_head(cluster, line):
     def fail(_):
-        raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE)
+        raise AttemptError(FailureReason.SOURCE_UNAVAILABLE)
 
     head, helper = line[:2]
     hub_of(helper).open = fail

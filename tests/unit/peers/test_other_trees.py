@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, FailureReason
+from gpustack_delivery.errors import AttemptError, FailureReason
 from tests.unit.download.harness import MemorySource, pattern
 from tests.unit.peers.harness import FILES, MANIFEST, SIZE, Cluster, hub_of, through
 
@@ -30,7 +30,7 @@ def test_no_file_is_reused_if_the_hub_refuses_the_credential(cluster: Cluster) -
     """
     holder, cold = cluster.nodes(2)
     holder.hold()
-    cluster.sample_fault = AttemptFault(FailureReason.ACCESS_DENIED)
+    cluster.sample_fault = AttemptError(FailureReason.ACCESS_DENIED)
     cold.start(NEXT)
     cluster.wait(cold)
     assert cold.from_peers == 0

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.api_types.resources import Json, Resource
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.peers import tokens
 from gpustack_delivery.peers.tokens import AUDIENCE, CACHE_TTL_SECONDS, TokenAuthenticator
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.resources import Json, Resource
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import ManualClock
 
@@ -37,7 +37,7 @@ class Reviewer(EmulatedKube):
         assert resource.plural == "tokenreviews"
         self.asked.append(body["spec"])
         if self.away:
-            raise Unreachable("no answer")
+            raise UnreachableError("no answer")
         return {**body, "status": self.status}
 
 
@@ -146,13 +146,13 @@ def test_a_rejection_is_never_cached(
 def test_an_api_error_is_raised(
     authenticator: TokenAuthenticator, kube: Reviewer, clock: ManualClock
 ) -> None:
-    """The ApiFault propagates, and cached tokens are still accepted."""
+    """The KubeError propagates, and cached tokens are still accepted."""
     known = jwt({"exp": clock.now() + 3600})
     new = jwt({"exp": clock.now() + 3601})
     assert authenticator.admits(known)
     kube.away = True
     assert authenticator.admits(known)
-    with pytest.raises(Unreachable):
+    with pytest.raises(UnreachableError):
         authenticator.admits(new)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.errors import HostFault, Unreachable
+from gpustack_delivery.errors import HostError, UnreachableError
 from gpustack_delivery.peers import server
 from gpustack_delivery.peers.client import PeerSource
 from gpustack_delivery.peers.directory import SMALL_FLEET
@@ -74,7 +74,7 @@ def test_peers_that_respond_but_send_no_files_are_abandoned_quickly(
 
 def test_a_node_does_not_wait_for_peers_that_have_lost_the_api_server(cluster, monkeypatch):
     def unreviewed(*_):
-        raise server._ErrorResponse(503, "the token cannot be reviewed now, ask again")
+        raise server._ResponseError(503, "the token cannot be reviewed now, ask again")
 
     *ready, cold = cluster.nodes(4)
     for node in ready:
@@ -117,7 +117,7 @@ def test_a_node_does_not_fall_back_to_the_hub_during_an_api_server_outage(cluste
     break_ranges(cluster, monkeypatch, "hang")
     cold.start()
     cluster.clock.advance(3)
-    cluster.kube.failing["list"] = Unreachable("no answer")
+    cluster.kube.failing["list"] = UnreachableError("no answer")
     cluster.clock.advance(40)
     assert cold.from_hub == 0
     cluster.kube.failing.clear()
@@ -136,7 +136,7 @@ def test_a_bandwidth_limit_is_not_blamed_on_peers(cluster):
 
 def test_a_node_that_cannot_start_its_watchdog_uses_the_hub(cluster, monkeypatch):
     def refuse(_):
-        raise HostFault("the plugin can start no more threads")
+        raise HostError("the plugin can start no more threads")
 
     monkeypatch.setattr("gpustack_delivery.peers.watchdog.start", refuse)
     ready, cold = cluster.nodes(2)

@@ -6,10 +6,10 @@ import tracemalloc
 
 import pytest
 
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.api_types.patterns import MAX_FILES
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.signatures.bundles import verify_bundle
 from gpustack_delivery.sources.checksums import SIGNATURE, read_checksums
-from gpustack_delivery.vocabulary.patterns import MAX_FILES
 
 EMPTY_OBJECTS = b"[" + b"{}," * 1_000_000 + b"{}]"
 
@@ -30,7 +30,7 @@ def envelope(payload):
 def test_a_million_empty_objects_are_refused_unparsed(read):
     tracemalloc.start()
     try:
-        with pytest.raises(HubFault):
+        with pytest.raises(SourceError):
             read()
         _, peak = tracemalloc.get_traced_memory()
     finally:

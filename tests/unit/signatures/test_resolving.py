@@ -8,6 +8,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, SECRETS
 from gpustack_delivery.decisions.settings import (
     MODEL_SCOPE_ENDPOINT,
     REFUSED_SOURCE,
@@ -16,8 +18,6 @@ from gpustack_delivery.decisions.settings import (
 )
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.signatures.policy import parse_policy
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, SECRETS
 from gpustack_delivery.worker.public_api.tables import LAYOUTS
 from tests.signing import Key, policy
 from tests.unit.fakes import secret_data

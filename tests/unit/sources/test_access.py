@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 import responses
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.listing import proving_file
 from gpustack_delivery.sources.modelscope import ModelScope
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import Patterns
 from tests.unit.net.helpers import DENIED, UNAVAILABLE, reason_of
 
 HUB = "https://mirror.example"

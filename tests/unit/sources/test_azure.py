@@ -10,16 +10,16 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from gpustack_delivery.errors import HubFault, Refused
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import EVERYTHING, Omission
+from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources.containers import CREDENTIAL, SAS_KEY, sas_query
+from gpustack_delivery.api_types.sources.expiry import expiry_of
+from gpustack_delivery.api_types.sources.purposes import check_purpose
+from gpustack_delivery.api_types.wire import parse_time
+from gpustack_delivery.errors import RefusedError, SourceError
+from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.sources.buckets.hub import Buckets
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import EVERYTHING, Omission
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
-from gpustack_delivery.vocabulary.sources.containers import CREDENTIAL, SAS_KEY, sas_query
-from gpustack_delivery.vocabulary.sources.expiry import expiry_of
-from gpustack_delivery.vocabulary.sources.purposes import check_purpose
-from gpustack_delivery.vocabulary.wire import parse_time
 from tests.azurite import access_token
 from tests.unit.origin import HANG_UP, Handler, Origin, ReceivedRequest, ResponseWriter
 
@@ -82,7 +82,7 @@ def test_a_listing_goes_on_after_an_empty_page_and_tells_folders_from_files() ->
 @pytest.mark.parametrize("body", [page(marker="again"), b"<html/>", page(blob("a", -1))])
 def test_an_endless_or_unreadable_listing_is_an_outage(body: bytes) -> None:
     with account(lambda _, wire: wire.respond(200, body)) as (hub, _, _):
-        with pytest.raises(HubFault) as caught:
+        with pytest.raises(SourceError) as caught:
             hub.list_present(FOLDER, SAS, EVERYTHING)
         assert caught.value.reason == "SourceUnavailable"
 
@@ -112,7 +112,7 @@ def test_an_endless_or_unreadable_listing_is_an_outage(body: bytes) -> None:
 )
 def test_only_azures_own_refusal_denies_access(status: int, code: str, reason: str) -> None:
     with account(lambda _, wire: wire.respond(status, error(code))) as (hub, _, _):
-        with pytest.raises(HubFault) as caught:
+        with pytest.raises(SourceError) as caught:
             hub.prove(FOLDER, "", [FILE], SAS)
         assert caught.value.reason == reason
         assert "RequestId" not in str(caught.value)
@@ -143,14 +143,14 @@ def test_a_sas_is_in_no_error_and_follows_no_redirect(
 
     caplog.set_level(logging.DEBUG)
     with account(answer) as (hub, server, http):
-        with pytest.raises(HubFault) as caught:
+        with pytest.raises(SourceError) as caught:
             hub.resolve(FOLDER, "", SAS)
         said = f"{traceback.format_exception(caught.value)} {vars(caught.value)}"
         try:
             url = hub.file_url(FOLDER, "", FILE)
             with closing(http.stream(url, token=hub.signer(FOLDER, SAS))) as stream:
                 said += stream.url
-        except TransportFault as failure:
+        except TransportError as failure:
             said += f"{traceback.format_exception(failure)} {vars(failure)}"
     assert "dummy" not in said + caplog.text
     assert {seen.target for seen in server.seen} == {
@@ -209,5 +209,5 @@ def test_without_an_annotation_a_credential_goes_only_to_microsoft(
     source = HubSource(HubKind.AZURE_BLOB, FOLDER)
     credential = source.credential({"token": token})
     assert credential is not None
-    with nullcontext() if is_sent else pytest.raises(Refused, match="was not sent"):
+    with nullcontext() if is_sent else pytest.raises(RefusedError, match="was not sent"):
         check_purpose({"metadata": {"name": "blob"}}, source, credential, lambda: url)

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.sources.checksums import read_checksums, stored_path, write_checksums
 
 HEX = "ab" * 32
@@ -76,6 +76,6 @@ def test_paths_with_backslashes_or_decomposed_accents_are_matched() -> None:
 def test_the_error_for_an_invalid_checksum_file_names_the_remedy(
     name: str, content: bytes, why: str
 ) -> None:
-    with pytest.raises(HubFault, match=f"{why}.*gpustack-delivery checksums") as caught:
+    with pytest.raises(SourceError, match=f"{why}.*gpustack-delivery checksums") as caught:
         read_checksums(name, content)
     assert caught.value.reason is ResolutionReason.INVALID_MANIFEST

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.sources.folder_checks import doubts
 from gpustack_delivery.sources.folders import list_folder, read_folder
-from gpustack_delivery.vocabulary.patterns import Patterns
-from gpustack_delivery.vocabulary.sources import HubKind
 
 REPOSITORY = "huggingface/hub/models--org--name"
 MODEL = {".gitattributes": b"*.bin filter=lfs\n", "config.json": b"{}", "onnx/model.bin": b"w"}
@@ -43,7 +43,7 @@ def test_a_hub_cache_is_refused_with_the_path_of_its_snapshot(tmp_path: Path, le
     files = {"refs/main": b"b", "blobs/1": b"{}", "snapshots/a/x": b"", "snapshots/b/x": b""}
     write(tmp_path / REPOSITORY, files)
     snapshot = tmp_path / REPOSITORY / "snapshots" / "b"
-    with pytest.raises(ConfigurationFault, match=re.escape(f"pass one of '{snapshot}'")):
+    with pytest.raises(ConfigurationError, match=re.escape(f"pass one of '{snapshot}'")):
         list(read_folder(tmp_path / level, Patterns()))
     assert [entry.path for entry in read_folder(snapshot, Patterns())] == ["x"]
     assert not doubted(snapshot)
@@ -52,7 +52,7 @@ def test_a_hub_cache_is_refused_with_the_path_of_its_snapshot(tmp_path: Path, le
 
 def test_an_archive_in_place_of_a_model_is_reported(tmp_path: Path) -> None:
     write(tmp_path, {"model.tar.gz": gzip.compress(b"")})
-    with pytest.raises(ConfigurationFault, match="packed with gzip, so unpack it"):
+    with pytest.raises(ConfigurationError, match="packed with gzip, so unpack it"):
         list(read_folder(tmp_path / "model.tar.gz", Patterns()))
     assert "unpack it first" in doubted(tmp_path)[0]
 

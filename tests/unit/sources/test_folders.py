@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.sources.folders import read_folder
 from gpustack_delivery.sources.git_attributes import LARGE_BYTES, LargeFiles
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import Patterns
 
 
 def git(content: bytes) -> str:
@@ -122,9 +122,9 @@ def test_links_to_files_are_followed(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("create", "error", "message"),
     [
-        (os.mkfifo, ConfigurationFault, "is neither a file nor a folder"),
-        (lambda path: path.symlink_to("."), ConfigurationFault, "is a link to a folder"),
-        (lambda path: path.symlink_to("nowhere"), HostFault, "cannot be read: No such file"),
+        (os.mkfifo, ConfigurationError, "is neither a file nor a folder"),
+        (lambda path: path.symlink_to("."), ConfigurationError, "is a link to a folder"),
+        (lambda path: path.symlink_to("nowhere"), HostError, "cannot be read: No such file"),
     ],
 )
 def test_special_files_are_rejected(
@@ -137,9 +137,9 @@ def test_special_files_are_rejected(
 
 def test_a_file_and_a_missing_path_get_different_errors(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
-    with pytest.raises(ConfigurationFault, match="a file, not a folder"):
+    with pytest.raises(ConfigurationError, match="a file, not a folder"):
         read(tmp_path / "file")
-    with pytest.raises(ConfigurationFault, match="not there"):
+    with pytest.raises(ConfigurationError, match="not there"):
         read(tmp_path / "missing")
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from emulator.certificates import Authority
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.sources.hub_environment import read_authorities, read_proxies
 
 
@@ -23,7 +23,7 @@ def test_a_socks_proxy_is_refused_only_where_it_would_be_used() -> None:
     """
     socks = {"all_proxy": "socks5://a:1"}
     assert read_proxies(socks | {"https_proxy": "a:2"}) == {"HTTPS_PROXY": "a:2"}
-    with pytest.raises(ConfigurationFault, match="SOCKS"):
+    with pytest.raises(ConfigurationError, match="SOCKS"):
         read_proxies(socks)
 
 
@@ -34,5 +34,5 @@ def test_a_ca_bundle_may_be_a_file_or_a_folder(tmp_path: Path) -> None:
     assert read_authorities({}) == ""
     assert read_authorities({"CURL_CA_BUNDLE": str(file)}) == pem
     assert read_authorities({"REQUESTS_CA_BUNDLE": str(tmp_path), "CURL_CA_BUNDLE": "x"}) == pem
-    with pytest.raises(ConfigurationFault, match=r"\$REQUESTS_CA_BUNDLE cannot be read"):
+    with pytest.raises(ConfigurationError, match=r"\$REQUESTS_CA_BUNDLE cannot be read"):
         read_authorities({"REQUESTS_CA_BUNDLE": str(tmp_path / "missing")})

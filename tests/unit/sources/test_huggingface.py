@@ -10,12 +10,12 @@ import pytest
 import requests
 import responses
 
-from gpustack_delivery.errors import ConfigurationFault, HubFault, ResolutionReason
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import ConfigurationError, ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.huggingface import HuggingFace
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from tests.unit.net.helpers import (
     DENIED,
     UNAVAILABLE,
@@ -116,7 +116,7 @@ def test_every_operation_maps_an_error_response_to_the_same_reason(
 @pytest.mark.parametrize("name", CALLS)
 def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, name: str) -> None:
     web.get(FIRST[name], body=requests.ConnectionError("innards of hub.example"))
-    with pytest.raises(HubFault, match=r"^a connection failure$") as caught:
+    with pytest.raises(SourceError, match=r"^a connection failure$") as caught:
         CALLS[name](hub)
     assert caught.value.reason is UNAVAILABLE
 
@@ -151,7 +151,7 @@ def test_failing_page_fails_the_listing(hub: Hub, web: responses.RequestsMock) -
 def test_listing_that_never_ends_is_too_large(
     hub: Hub, web: responses.RequestsMock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("gpustack_delivery.vocabulary.patterns.MAX_WALKED", 100)
+    monkeypatch.setattr("gpustack_delivery.api_types.patterns.MAX_WALKED", 100)
     for number in range(4):
         page = [{"type": "directory", "path": f"d{number}", "oid": BLOB, "size": 0}] * 30
         web.get(TREE, json=page, headers={"Link": f"<?cursor={number}>; rel=next"})
@@ -272,7 +272,7 @@ def test_file_urls_are_escaped_once(hub: Hub, path: str, escaped: str) -> None:
                  "https://hub.example/?x", "https://hub.example/#", "https://[hub"]
 )  # fmt: skip
 def test_endpoint_that_cannot_be_used_is_refused(endpoint: str) -> None:
-    with pytest.raises(ConfigurationFault, match="endpoint"):
+    with pytest.raises(ConfigurationError, match="endpoint"):
         HuggingFace(endpoint, Http(environment={}))
 
 

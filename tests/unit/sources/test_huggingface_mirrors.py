@@ -8,11 +8,11 @@ import pytest
 import responses
 
 from emulator.hubs import HuggingFaceHub, HuggingFaceQuirks, Rewrite, Status
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.sources.huggingface import HuggingFace
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from tests.unit.net.helpers import (
     DENIED,
     UNAVAILABLE,
@@ -59,7 +59,7 @@ def test_a_mirrors_token_does_not_follow_a_link_to_the_public_hub(
     """A next-page link outside the API cannot be rewritten to the mirror, so it is rejected."""
     link = "<https://huggingface.co/login?next=2>; rel=next"
     web.get(TREE, json=[file("1")], headers={"Link": link})
-    with pytest.raises(HubFault, match="on another host"):
+    with pytest.raises(SourceError, match="on another host"):
         hub.list_tree("org/model", COMMIT, TOKEN)
 
 
@@ -91,7 +91,7 @@ def test_a_folder_that_cannot_be_opened_ends_the_listing(
 def test_a_repeated_page_is_reported(hub: Hub, web: responses.RequestsMock) -> None:
     """A cache that ignores the query returns the first page forever."""
     web.get(TREE, json=[file("1")], headers={"Link": "<?cursor=2>; rel=next"})
-    with pytest.raises(HubFault, match="the parameter cursor"):
+    with pytest.raises(SourceError, match="the parameter cursor"):
         hub.list_tree("org/model", COMMIT, TOKEN)
 
 
@@ -102,7 +102,7 @@ def test_a_truncated_listing_is_detected(hub: Hub, web: responses.RequestsMock, 
     web.get(f"{MODELS}/revision/main", json={"sha": COMMIT, "siblings": names})
     web.get(TREE, json=[file(f"{number:02}") for number in range(cut)])
     commit = hub.resolve("org/model", "main", None)
-    with pytest.raises(HubFault, match=f"lacks 2 that the revision has, such as '{cut:02}'"):
+    with pytest.raises(SourceError, match=f"lacks 2 that the revision has, such as '{cut:02}'"):
         hub.list_tree("org/model", commit, None)
 
 
@@ -124,7 +124,7 @@ def test_a_repeated_page_with_a_new_cursor_is_reported(
 ) -> None:
     for number in range(2):
         web.get(TREE, json=[file("1")], headers={"Link": f"<?cursor={number}>; rel=next"})
-    with pytest.raises(HubFault, match="the parameter cursor"):
+    with pytest.raises(SourceError, match="the parameter cursor"):
         hub.list_tree("org/model", COMMIT, TOKEN)
 
 
@@ -207,7 +207,7 @@ def test_a_missing_tree_endpoint_is_reported(
     web.get(f"{MODELS}/revision/{COMMIT}", json=details)
     if "size" not in str(details) and "siblings" in details:
         web.head(f"{HUB}/org/model/resolve/{COMMIT}/a")
-    with pytest.raises(HubFault, match=r"tree API, which lists files.*: HTTP") as caught:
+    with pytest.raises(SourceError, match=r"tree API, which lists files.*: HTTP") as caught:
         hub.list_tree("org/model", COMMIT, TOKEN)
     assert caught.value.reason is UNAVAILABLE
 
@@ -250,7 +250,7 @@ def test_resolving_without_the_revision_endpoint(
     if commit:
         assert hub.resolve("org/model", revision, TOKEN) == commit
     else:
-        with pytest.raises(HubFault, match="call: revision") as caught:
+        with pytest.raises(SourceError, match="call: revision") as caught:
             hub.resolve("org/model", revision, TOKEN)
         assert caught.value.reason is UNAVAILABLE
 
@@ -270,7 +270,7 @@ def test_an_unknown_revision_is_detected_without_the_revision_endpoint(
     web.get(MODELS, json={"sha": COMMIT, "siblings": [{"rfilename": "a"}]})
     code = {"X-Error-Code": "RevisionNotFound"}
     web.head(f"{HUB}/org/model/resolve/v1/a", status=404, headers=code)
-    with pytest.raises(HubFault) as caught:
+    with pytest.raises(SourceError) as caught:
         hub.resolve("org/model", "v1", TOKEN)
     assert caught.value.reason is ResolutionReason.REVISION_NOT_FOUND
 

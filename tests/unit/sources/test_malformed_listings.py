@@ -1,4 +1,4 @@
-"""Hub responses with a wrong value in any field raise nothing but HubFault."""
+"""Hub responses with a wrong value in any field raise nothing but SourceError."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 import responses
 
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.modelscope import ModelScope
-from gpustack_delivery.vocabulary.manifest import Manifest
-from tests.unit.vocabulary.wrong_values import variants
+from tests.unit.api_types.wrong_values import variants
 
 COMMIT = "0" * 40
 ANYWHERE = re.compile(".*")
@@ -78,5 +78,5 @@ def test_a_wrong_value_anywhere_is_accepted_or_a_hub_fault(
         with responses.RequestsMock(assert_all_requests_are_fired=False) as web:
             web.get(ANYWHERE, body=json.dumps(body))
             web.head(ANYWHERE)
-            with suppress(HubFault):
+            with suppress(SourceError):
                 OPERATIONS[operation](hub)

@@ -9,12 +9,12 @@ import pytest
 import responses
 from responses.matchers import query_param_matcher
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.modelscope import ModelScope
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from tests.unit.net.helpers import (
     DENIED,
     UNAVAILABLE,
@@ -119,7 +119,7 @@ def test_a_commit_that_git_does_not_confirm_is_unavailable(
 def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) -> None:
     web.get(f"{MODELS}/commits", json=commits(COMMIT))
     web.get(REFS, body=advertise(f"{OTHER} refs/heads/dev"), content_type=MEDIA)
-    with pytest.raises(HubFault, match=f"{COMMIT}.*{OTHER}"):
+    with pytest.raises(SourceError, match=f"{COMMIT}.*{OTHER}"):
         hub.resolve("org/model", "dev", None)
 
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import responses
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import ResolutionReason, SourceError
+from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.sources.buckets.hub import Buckets
 from gpustack_delivery.sources.oci import Registries
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
 from tests.unit.net.helpers import reason_of
 from tests.unit.origin import Origin
 
@@ -47,7 +47,7 @@ def test_the_port_of_minios_console_is_not_taken_for_a_wrong_key(
 ) -> None:
     said = "<Message>S3 API Requests must be made to API port.</Message>"
     web.get(f"{BUCKET}/SHA256SUMS", status=400, body=f"<Error>{said}</Error>")
-    with pytest.raises(HubFault, match="the port of the server's console") as caught:
+    with pytest.raises(SourceError, match="the port of the server's console") as caught:
         list_bucket(http)
     assert caught.value.reason is ResolutionReason.SOURCE_UNAVAILABLE
 
@@ -67,7 +67,7 @@ def test_an_unusable_bucket_listing_fails_with_its_reason(
 ) -> None:
     web.get(f"{BUCKET}/SHA256SUMS", body=f"{HEX}  0\n")
     web.get(f"{BUCKET}/", body=body)
-    with pytest.raises(HubFault, match=why):
+    with pytest.raises(SourceError, match=why):
         list_bucket(http)
 
 
@@ -86,9 +86,9 @@ def test_an_oversized_checksum_file_or_manifest_is_refused(
 def test_a_buckets_redirect_is_never_followed(http: Http) -> None:
     with Origin(lambda _, wire: wire.respond(307, Location="/elsewhere")) as server:
         hub = Buckets(f"lake={server.url}", http)
-        with pytest.raises(HubFault, match="no redirect is followed"):
+        with pytest.raises(SourceError, match="no redirect is followed"):
             hub.resolve("lake/models", "", None)
-        with pytest.raises(TransportFault, match="Settings do not name"):
+        with pytest.raises(TransportError, match="Settings do not name"):
             http.stream(f"{server.url}/models/w", token=hub.signer("lake/models", None))
         assert [seen.target for seen in server.seen] == ["/models/SHA256SUMS", "/models/w"]
 
@@ -173,7 +173,7 @@ def test_a_layer_that_is_not_a_plain_file_is_refused(
     http: Http, web: responses.RequestsMock, manifest: Any, why: str
 ) -> None:
     web.get(MANIFEST, body=json.dumps(manifest))
-    with pytest.raises(HubFault, match=why) as caught:
+    with pytest.raises(SourceError, match=why) as caught:
         Registries("https://registry.example", http).list_tree("registry.example/a", "v1", None)
     assert caught.value.reason is ResolutionReason.INVALID_MANIFEST
 
@@ -182,7 +182,7 @@ def test_a_manifest_must_have_its_digest(http: Http, web: responses.RequestsMock
     """A registry cannot change what a pinned artifact consists of."""
     web.get(MANIFEST.replace("v1", f"sha256:{HEX}"), body=json.dumps({"layers": [NAMED]}))
     hub = Registries("https://registry.example", http)
-    with pytest.raises(HubFault, match="another manifest"):
+    with pytest.raises(SourceError, match="another manifest"):
         hub.list_tree("registry.example/a", f"sha256:{HEX}", None)
 
 
@@ -192,7 +192,7 @@ def test_a_gateways_page_proves_no_access(http: Http, web: responses.RequestsMoc
     for method, url in (("GET", f"{BUCKET}/w"), ("GET", blob)):
         web.add(method, url, body="<html>Blocked</html>", content_type="text/html")
     files = [ManifestEntry("w", 3, f"sha256:{HEX}")]
-    with pytest.raises(HubFault, match="a proxy or a gateway"):
+    with pytest.raises(SourceError, match="a proxy or a gateway"):
         Buckets("lake=https://s3.example", http).prove("lake/models", "", files, None)
-    with pytest.raises(HubFault, match="a proxy or a gateway"):
+    with pytest.raises(SourceError, match="a proxy or a gateway"):
         Registries("https://registry.example", http).prove("registry.example/a", "", files, None)

@@ -12,8 +12,9 @@ import responses
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.sources.buckets.hub import Buckets
@@ -21,7 +22,6 @@ from gpustack_delivery.sources.folders import read_folder
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.modelscope import PAGE_ENTRIES, ModelScope
 from gpustack_delivery.sources.oci import Registries
-from gpustack_delivery.vocabulary.patterns import FileSelection, Patterns
 
 COMMIT = "c" * 40
 HEX = "ab" * 32
@@ -34,9 +34,9 @@ Web = responses.RequestsMock
 
 @pytest.fixture(autouse=True)
 def _small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gpustack_delivery.vocabulary.patterns.MAX_FILES", 5)
-    monkeypatch.setattr("gpustack_delivery.vocabulary.patterns.MAX_WALKED", 20)
-    monkeypatch.setattr("gpustack_delivery.vocabulary.patterns._NAMES_PER_LEVEL", 2)
+    monkeypatch.setattr("gpustack_delivery.api_types.patterns.MAX_FILES", 5)
+    monkeypatch.setattr("gpustack_delivery.api_types.patterns.MAX_WALKED", 20)
+    monkeypatch.setattr("gpustack_delivery.api_types.patterns._NAMES_PER_LEVEL", 2)
 
 
 def hugging_face(http: Http, web: Web, good: list[str], bad: list[str]) -> Hub:
@@ -90,7 +90,7 @@ def test_only_selected_files_can_fail_a_listing(
     hub = source(http, web, ["w.gguf", *good], bad)
     assert listed(hub, Patterns(allow=("*.gguf",))) == ["w.gguf"]
     assert listed(hub, Patterns(ignore=("data/",))) == ["w.gguf"]
-    with pytest.raises(HubFault, match=why):
+    with pytest.raises(SourceError, match=why):
         listed(hub, Patterns())
 
 
@@ -99,7 +99,7 @@ def test_an_endless_listing_fails_whatever_the_patterns(
     http: Http, web: Web, source: Callable[..., Hub]
 ) -> None:
     hub = source(http, web, [str(number) for number in range(21)], [])
-    with pytest.raises(HubFault, match="over 20 files and folders, selected or not"):
+    with pytest.raises(SourceError, match="over 20 files and folders, selected or not"):
         listed(hub, Patterns(allow=("0",)))
 
 
@@ -134,7 +134,7 @@ def test_a_packed_folder_that_may_hold_selected_files_is_not_skipped(http: Http,
     hub = registry(http, web, ["w.gguf"], ["vae"], **{"io.deis.oras.content.unpack": "true"})
     for patterns in (Patterns(ignore=("vae",)), Patterns(ignore=("vae/",)), Patterns(("w.*",))):
         assert listed(hub, patterns) == ["w.gguf"]
-    with pytest.raises(HubFault, match="is an archive"):
+    with pytest.raises(SourceError, match="is an archive"):
         listed(hub, Patterns(allow=("*.gguf",)))
 
 

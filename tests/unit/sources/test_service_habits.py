@@ -12,12 +12,12 @@ from contextlib import contextmanager
 
 import pytest
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.buckets.hub import Buckets
 from gpustack_delivery.sources.oci import Registries
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from tests.unit.origin import Origin
 
 HEX = "ab" * 32
@@ -81,7 +81,7 @@ def test_a_redirect_proves_only_what_its_target_sends(http, status, headers, why
         registry(
             http, lambda _, wire: wire.respond(307, Location=edge.url), "host=127.0.0.1:*"
         ) as hub,
-        pytest.raises(HubFault, match=why),
+        pytest.raises(SourceError, match=why),
     ):
         hub.prove("r/a", "", [FILE], None)
 
@@ -102,7 +102,7 @@ def test_every_storage_host_is_checked(http):
 
         with (
             registry(http, answer, f"host=127.0.0.1:{named.port}") as hub,
-            pytest.raises(HubFault, match=f"adds host=127.0.0.1:{new.port} "),
+            pytest.raises(SourceError, match=f"adds host=127.0.0.1:{new.port} "),
         ):
             hub.prove("r/a", "", [FILE, other], None)
         assert not new.seen
@@ -143,7 +143,7 @@ def test_login_works_with_two_challenges_and_a_multiline_password(http, form):
 def test_vendor_specific_registry_errors_are_understood(http, status, body, said):
     with (
         registry(http, lambda _, wire: wire.respond(status, body)) as hub,
-        pytest.raises(HubFault) as caught,
+        pytest.raises(SourceError) as caught,
     ):
         hub.list_tree("r/a", "v1", None)
     assert said in f"{caught.value.reason} {caught.value}"
@@ -167,7 +167,7 @@ def test_an_unsupported_signature_format_is_named(http, kind):
             return wire.respond(200, found)
         return wire.respond(404, error("MANIFEST_UNKNOWN"))
 
-    with registry(http, answer) as hub, pytest.raises(HubFault, match=f"signed with {kind}, "):
+    with registry(http, answer) as hub, pytest.raises(SourceError, match=f"signed with {kind}, "):
         list(hub.signatures("r/a", FILE.digest, None))
 
 
@@ -186,7 +186,7 @@ def test_a_buckets_error_text_is_shown_only_to_the_owner(http, status, code, rea
         wire.respond(status, said.encode())
 
     with pytest.raises(
-        HubFault, match=r"says 'no kms:Decrypt \(withheld\) \(withheld\)'"
+        SourceError, match=r"says 'no kms:Decrypt \(withheld\) \(withheld\)'"
     ) as caught:
         prove_at_both(http, answer)
     assert caught.value.reason == reason
@@ -208,7 +208,7 @@ def test_a_checksum_file_elsewhere_cannot_feign_an_outage(http, status, headers)
             return wire.respond(status, b"<html>", **headers)
         return wire.respond(200, b"<ListBucketResult/>")
 
-    with Origin(answer) as server, pytest.raises(HubFault) as caught:
+    with Origin(answer) as server, pytest.raises(SourceError) as caught:
         Buckets(f"r={server.url}", http).list_tree("r/models", f"{HEX}@s3://own/sums", KEY)
     assert caught.value.reason is ResolutionReason.INVALID_MANIFEST
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.store.incoming.state import StateFolder
@@ -17,7 +18,6 @@ from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.partials import Partials
 from gpustack_delivery.store.sealed import Sealed
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from tests.unit.fakes import FakeDisk
 
 PIECE: Final = 16 << 10

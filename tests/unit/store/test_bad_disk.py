@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, FailureReason, HostFault
+from gpustack_delivery.errors import AttemptError, FailureReason, HostError
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import FILES, NodeHarness, read_files
 from tests.unit.node.mount_namespace import run_in_mount_namespace
@@ -63,7 +63,7 @@ def test_a_publication_that_cannot_be_synced_is_a_partial_again(node: NodeHarnes
 
     def sync(path: Path) -> bool:
         if path.name == "published" and (path / name).exists():
-            raise HostFault("sync failed") from OSError(errno.EIO, "failed")
+            raise HostError("sync failed") from OSError(errno.EIO, "failed")
         return False
 
     node.disk.fail_sync = sync
@@ -86,7 +86,7 @@ def test_an_unwritable_outcome_is_kept_in_memory(
 
     def fail(_: object) -> None:
         node.disk.fail_sync = lambda path: "digests" in path.parts
-        raise AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
+        raise AttemptError(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
 
     node.hub.before_read = fail  # type: ignore[assignment]
     eventually(lambda: node.publish(digest)[0] == "UNAVAILABLE", "the failure")

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault, RestartNeeded
+from gpustack_delivery.errors import ConfigurationError, HostError, RestartNeededError
 from gpustack_delivery.node import reporter
 from gpustack_delivery.store.files import delete_tree, try_lock
 from gpustack_delivery.store.layout import CacheRoot
@@ -97,12 +97,12 @@ def test_a_removed_root_is_recreated_and_locked(node: NodeHarness) -> None:
     node.start()
     remove(node.cache)
     node.mount(digest)
-    with pytest.raises(ConfigurationFault, match="in use by another model manager"):
+    with pytest.raises(ConfigurationError, match="in use by another model manager"):
         CacheRoot(node.cache, node.disk).open()
 
 
 def test_a_root_removed_under_a_bind_mount_needs_a_restart(tmp_path: Path) -> None:
-    """If the host deletes the cache folder, the plugin raises `RestartNeeded`.
+    """If the host deletes the cache folder, the plugin raises `RestartNeededError`.
 
     The container still sees the deleted folder, in which nothing can be created.
     """
@@ -111,7 +111,7 @@ def test_a_root_removed_under_a_bind_mount_needs_a_restart(tmp_path: Path) -> No
     root = CacheRoot(Path(f"/proc/self/fd/{held}"), FakeDisk())
     root.open()
     delete_tree(tmp_path / "cache")
-    with pytest.raises(RestartNeeded, match="was removed while this plugin ran: restart"):
+    with pytest.raises(RestartNeededError, match="was removed while this plugin ran: restart"):
         root.ensure_layout()
     root.close()
     os.close(held)
@@ -137,9 +137,9 @@ def test_a_new_root_is_refused_until_it_is_locked(tmp_path, monkeypatch, obstacl
             other.open()
             if obstacle == "no descriptor":
                 patch.setattr(os, "open", Mock(side_effect=OSError(errno.EMFILE, "too many")))
-            with suppress(ConfigurationFault, HostFault):
+            with suppress(ConfigurationError, HostError):
                 root.ensure_layout()
-            with pytest.raises(HostFault):
+            with pytest.raises(HostError):
                 root.ensure_layout()
         root.ensure_layout()
         with pytest.raises(BlockingIOError), try_lock(root.path):

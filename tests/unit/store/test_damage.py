@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.api_types.resources import EVENTS
+from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.ports import ListSelection
 from gpustack_delivery.store.checks import comparing
 from gpustack_delivery.store.checks.judging import Judgement
@@ -20,7 +21,6 @@ from gpustack_delivery.store.files import read_record, write_record
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.ledger import waiting_volumes
 from gpustack_delivery.store.ledger.digests import DigestRecord, DigestRecords
-from gpustack_delivery.vocabulary.resources import EVENTS
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
 from tests.unit.node.harness import FILES, NodeHarness, read_files
@@ -133,7 +133,7 @@ def test_a_download_whose_modes_are_lost_is_not_published(
         sealed = folder.finish(ingest)
     (sealed.directory / "tree/config.json").chmod(0o777)
     monkeypatch.setattr(comparing, "set_mode", lambda *_: None)
-    with pytest.raises(HostFault, match="does not preserve file modes"):
+    with pytest.raises(HostError, match="does not preserve file modes"):
         cache.trees.publish(sealed)
     assert not node.tree(folder.manifest.digest).exists()
 
@@ -219,7 +219,7 @@ def test_a_damaged_layout_file_is_refused_untouched(
     if content is not None:
         layout.write_bytes(content)
     before = sorted(node.cache.rglob("*"))
-    with pytest.raises(ConfigurationFault, match="left untouched"):
+    with pytest.raises(ConfigurationError, match="left untouched"):
         node.start()
     assert sorted(node.cache.rglob("*")) == before
 
@@ -241,7 +241,7 @@ def test_only_one_of_two_concurrent_first_starts_gets_the_root(tmp_path: Path) -
     opening.start()
     assert syncing.wait(20)
     try:
-        with pytest.raises(ConfigurationFault, match="in use"):
+        with pytest.raises(ConfigurationError, match="in use"):
             second.open()
     finally:
         resume.set()

@@ -16,7 +16,7 @@ import pytest
 from pyfakefs.fake_filesystem import FakeFilesystem
 from pyfakefs.helpers import set_uid
 
-from gpustack_delivery.errors import FailureReason, HostFault
+from gpustack_delivery.errors import FailureReason, HostError
 from gpustack_delivery.store.files import (
     delete_tree,
     disk_fault,
@@ -42,7 +42,7 @@ def test_a_full_disk_leaves_the_previous_record_and_nothing_else(
     fs.add_mount_point("/cache", total_size=100)
     path = Path("/cache/record.json")
     WRITERS[writer](path, {"a": "old"})
-    with pytest.raises(HostFault) as caught:
+    with pytest.raises(HostError) as caught:
         WRITERS[writer](path, {"a": "new" * 100})
     assert disk_fault(caught.value).reason is FailureReason.INSUFFICIENT_CAPACITY
     assert read_record(path) == {"a": "old"}

@@ -12,15 +12,15 @@ from dataclasses import replace
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.node_store import NodeStoreStatus
 from gpustack_delivery.cli.doctor.finding import check
 from gpustack_delivery.cli.doctor.node import _cache
 from gpustack_delivery.decisions.node.reporting import reported_foreign_trees
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.store import files
 from gpustack_delivery.store.checks.foreign import ForeignTrees
 from gpustack_delivery.store.checks.unreadable import LASTING_SECONDS
 from gpustack_delivery.store.markers import read_marker, unknown_kind
-from gpustack_delivery.vocabulary.node_store import NodeStoreStatus
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import read_files
 from tests.unit.store.ingesting import noise
@@ -100,7 +100,7 @@ def test_a_finished_download_does_not_replace_a_foreign_tree(node):
     marker = read_marker(download, digest)
     rewrite_marker(directory, {"source": "Forge"})
     content = read_files(directory)
-    with pytest.raises(HostFault, match="unknown kind"):
+    with pytest.raises(HostError, match="unknown kind"):
         node.plugin._cache.trees._move_in(download, marker)
     assert read_files(directory) == content
 

@@ -9,12 +9,12 @@ from dataclasses import replace
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.node_store import NodeModelStore
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
 from gpustack_delivery.cli.doctor.statuses import complaints
 from gpustack_delivery.store import upgrades
 from gpustack_delivery.store.checks import comparing
 from gpustack_delivery.store.checks.unreadable import LASTING_SECONDS
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import COMMIT, NODE, read_files
 from tests.unit.store.ingesting import noise

@@ -17,15 +17,15 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, DiskFault, FailureReason
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.errors import AttemptError, DiskError, FailureReason
 from gpustack_delivery.store import workers
 from gpustack_delivery.store.checks.judging import INTACT
 from gpustack_delivery.store.files import delete_tree
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.markers import read_listing, read_marker
-from gpustack_delivery.store.sealed import DamagedCopy
+from gpustack_delivery.store.sealed import DamagedCopyError
 from gpustack_delivery.store.sharing import Copy
-from gpustack_delivery.vocabulary.manifest import Manifest, ManifestEntry
 from spec_tests.waiting import eventually
 from tests.unit.fakes import open_files
 from tests.unit.store.ingesting import CHECKPOINT, PIECE, Folder, noise, put
@@ -129,7 +129,7 @@ def test_a_file_with_another_length_than_was_appended_begins_again(
 ) -> None:
     with folder.open() as ingest:
         folder.send(ingest, "w/large", 0, 100)
-    outcome = pytest.raises(DiskFault) if rest else nullcontext()
+    outcome = pytest.raises(DiskError) if rest else nullcontext()
     with folder.open() as ingest, outcome:
         folder.send(ingest, "w/large", 100, PIECE)
         os.truncate(folder.part("w/large"), length)
@@ -181,14 +181,14 @@ def test_an_incomplete_tree_is_not_sealed(folder: Folder) -> None:
     with folder.open() as ingest:
         folder.send(ingest, "small")
         folder.send(ingest, "w/large", 0, len(LARGE) - 1)
-        with pytest.raises(DiskFault, match="missing"):
+        with pytest.raises(DiskError, match="missing"):
             ingest.seal(published_at=0)
     assert not (folder.path / "marker").exists()
 
 
 def test_an_empty_file_with_a_wrong_digest_is_refused(folder: Folder) -> None:
     folder.manifest = Manifest.of([ManifestEntry("empty", 0, "sha256:" + "0" * 64)])
-    with pytest.raises(AttemptFault) as caught:
+    with pytest.raises(AttemptError) as caught:
         folder.offsets()
     assert caught.value.reason is FailureReason.INTEGRITY_MISMATCH
 
@@ -213,7 +213,7 @@ def test_a_verified_file_that_changes_is_fetched_again(
             eventually(folder.verified("small").exists)
         CHANGES[change](folder.verified("small"))
         if when == "before the seal":
-            with pytest.raises(DiskFault, match="missing or was changed"):
+            with pytest.raises(DiskError, match="missing or was changed"):
                 ingest.seal(published_at=0)
     assert folder.offsets() == {"small": 0}
     assert folder.complete() == FILES
@@ -315,7 +315,7 @@ def test_unexpected_files_and_links_are_deleted_on_resume_and_not_followed(
 
 @pytest.mark.parametrize("path", ["a" * 256, "d/" + "é" * 128, "d" * 200 + "/e" * 1950])
 def test_a_path_that_is_too_long_is_refused_at_once(tmp_path: Path, path: str) -> None:
-    with pytest.raises(DiskFault, match="longer than the filesystem allows"):
+    with pytest.raises(DiskError, match="longer than the filesystem allows"):
         Folder(tmp_path, {"good": b"x", path: b"x"}).offsets()
 
 
@@ -434,7 +434,7 @@ def test_a_reused_file_replaces_an_unfinished_one_and_needs_no_space(
 
 def test_a_damaged_copy_is_not_reused(folder: Folder, copy: Copy) -> None:
     flip(copy.path)
-    with folder.open() as ingest, pytest.raises(DamagedCopy, match="digest"):
+    with folder.open() as ingest, pytest.raises(DamagedCopyError, match="digest"):
         ingest.reuse(folder.entries["w/large"], copy)
     assert copy.path.stat().st_nlink == 1
 
@@ -453,7 +453,7 @@ def test_a_reused_file_that_is_damaged_before_the_seal_is_not_sealed(
         if how != "edited":
             os.utime(copy.path, (1, 1))
             copy.path.unlink()
-        with pytest.raises(DiskFault, match="damaged since"):
+        with pytest.raises(DiskError, match="damaged since"):
             folder.finish(ingest)
     assert folder.complete() == FILES
 

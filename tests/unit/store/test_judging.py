@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.store.checks.comparing import Defect
 from gpustack_delivery.store.checks.judging import Judgement, State, judge
 from gpustack_delivery.store.checks.verifying import TreeReport
@@ -36,7 +36,7 @@ def test_damage_with_an_empty_reason_is_still_damage():
     [
         (OSError(errno.ENOENT, ""), State.DAMAGED),
         (OSError(errno.EIO, ""), State.UNKNOWN),
-        (HostFault(""), State.UNKNOWN),
+        (HostError(""), State.UNKNOWN),
     ],
 )
 def test_a_check_that_raises_an_io_error_is_never_intact(error, state):

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.errors import RestartNeeded
+from gpustack_delivery.errors import RestartNeededError
 from gpustack_delivery.ports import Mount
-from gpustack_delivery.store.ledger.place import CachePlace, DiskMissing, RequiredMount
+from gpustack_delivery.store.ledger.place import CachePlace, DiskMissingError, RequiredMount
 from gpustack_delivery.store.markers import Marker
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
@@ -140,7 +140,7 @@ def test_the_plugin_restarts_when_its_required_mount_is_gone(node):
     """
     required = Mock(path=node.root)
     node.start(required_mount=required)
-    required.check.side_effect = DiskMissing("it is gone")
+    required.check.side_effect = DiskMissingError("it is gone")
     node.advance_until(lambda: node.restarts, "the restart")
     assert node.restarts[0] == "it is gone"
 
@@ -190,13 +190,13 @@ def test_a_required_mount_must_be_the_one_that_the_plugin_sees(tmp_path, monkeyp
     required = RequiredMount(disk, host)
     (disk / "cache").mkdir(parents=True)
     point.mkdir(parents=True)
-    with pytest.raises(DiskMissing):
+    with pytest.raises(DiskMissingError):
         required.check(disk / "cache")
     monkeypatch.setattr(Path, "lstat", Mock(return_value=Mock(st_dev=-1)))
-    with pytest.raises(RestartNeeded):
+    with pytest.raises(RestartNeededError):
         required.check(disk / "cache")
     (point / "cache").mkdir()
-    with pytest.raises(RestartNeeded):
+    with pytest.raises(RestartNeededError):
         required.check(disk / "cache")
     (point / "cache").rmdir()
     (point / "cache").symlink_to(disk / "cache")

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault, NotReady
+from gpustack_delivery.errors import ConfigurationError, HostError, NotReadyError
 from gpustack_delivery.store import layout, node_cache
 from gpustack_delivery.store.files import try_lock
 from gpustack_delivery.store.markers import copy_id
@@ -56,7 +56,7 @@ def test_nothing_changes_without_the_lock(node):
         lambda: trees.empty_trash(node.mounts),
         lambda: cache.partials.remove_idle(digest),
     ):
-        with pytest.raises(HostFault, match="does not hold the lock"):
+        with pytest.raises(HostError, match="does not hold the lock"):
             change()
     assert OwnerClient(node.cache).ask(Confirm(digest)).mountable
 
@@ -107,7 +107,7 @@ def test_a_starting_plugin_gives_up_on_a_lock_that_stays(node, monkeypatch, hold
     tries = iter(range(3))
     monkeypatch.setattr(node_cache, "lock_tries", lambda: tries)
     second = node_cache.NodeCache(node.cache, client._ANYWHERE, node.disk, node.clock)
-    with pytest.raises(layout.CacheInUse):
+    with pytest.raises(layout.CacheInUseError):
         node_cache.CacheHealth(second, node.mounts, node.clock, None, Mock()).start()
     assert list(tries) == unused
 
@@ -117,7 +117,7 @@ def test_a_lock_whose_holder_takes_no_requests_is_respected(node, monkeypatch):
     digest = unused_model(node)
     node.stop()
     monkeypatch.setattr(layout, "LOCK_WAIT_SECONDS", 0.2)
-    with try_lock(node.cache), pytest.raises(HostFault, match="run this in the plugin's Pod"):
+    with try_lock(node.cache), pytest.raises(HostError, match="run this in the plugin's Pod"):
         OwnerClient(node.cache, frozenset).ask(RemoveTree(digest))
     assert node.tree(digest).exists()
 
@@ -138,7 +138,7 @@ def test_a_request_that_is_not_understood_is_refused(node):
     owner = OwnerClient(node.cache)
     newer = {"type": "RemoveTree", "digest": digest, "dryRun": True}
     for request in (newer, {"type": "Other"}, RemoveTree("sha256:../ledger"), "text"):
-        with pytest.raises(HostFault, match="of another release"):
+        with pytest.raises(HostError, match="of another release"):
             owner.ask(request)
     assert owner.ask(Confirm(digest)).mountable
 
@@ -148,7 +148,7 @@ def test_nothing_is_removed_while_the_pins_are_unknown(node, monkeypatch):
     digest = unused_model(node)
     node.stop()
     monkeypatch.setattr(client, "lock_tries", lambda: range(2))
-    with pytest.raises(HostFault, match="the pins are unknown"):
+    with pytest.raises(HostError, match="the pins are unknown"):
         OwnerClient(node.cache).ask(RemoveTree(digest))
     assert node.tree(digest).exists()
     assert OwnerClient(node.cache, Mock(side_effect=[None, ()])).ask(RemoveTree(digest)).verdicts
@@ -156,10 +156,10 @@ def test_nothing_is_removed_while_the_pins_are_unknown(node, monkeypatch):
 
 
 def test_a_removal_whose_files_stay_is_no_success(node, monkeypatch):
-    """Removing a model raises `HostFault` if its files cannot be deleted, as no space is freed."""
+    """Removing a model raises `HostError` if its files cannot be deleted, as no space is freed."""
     digest = unused_model(node)
     monkeypatch.setattr("gpustack_delivery.store.trees.try_delete_tree", Mock(return_value=False))
-    with pytest.raises(HostFault, match=f"files of {digest} are still in"):
+    with pytest.raises(HostError, match=f"files of {digest} are still in"):
         OwnerClient(node.cache).ask(RemoveTree(digest))
 
 
@@ -170,7 +170,7 @@ def test_a_stopping_plugin_does_not_report_a_tree_as_unmountable(node):
     """
     digest = unused_model(node)
     node.plugin._cache.trees.checker.stop()
-    with pytest.raises(NotReady, match="is stopping"):
+    with pytest.raises(NotReadyError, match="is stopping"):
         client._ask_plugin(sockets.connect(node.plugin._cache.root), Confirm(digest))
 
 
@@ -196,7 +196,7 @@ def test_the_plugin_serves_on_after_an_internal_error(node, monkeypatch):
     owner = OwnerClient(node.cache)
     with monkeypatch.context() as patch:
         patch.setattr(Handler, "handle", Mock(side_effect=KeyError("secret")))
-        with pytest.raises(HostFault, match=r"^the plugin had an internal error: see its log$"):
+        with pytest.raises(HostError, match=r"^the plugin had an internal error: see its log$"):
             owner.ask(MakeRoom())
     assert owner.ask(Confirm(digest)).mountable
 
@@ -204,7 +204,7 @@ def test_the_plugin_serves_on_after_an_internal_error(node, monkeypatch):
 def test_a_plugin_whose_cache_has_a_problem_changes_nothing(node, monkeypatch):
     digest = unused_model(node)
     monkeypatch.setattr(node.plugin._requests, "_problem", lambda: "the disk is missing")
-    with pytest.raises(HostFault, match="the disk is missing"):
+    with pytest.raises(HostError, match="the disk is missing"):
         OwnerClient(node.cache).ask(RemoveTree(digest))
     assert node.tree(digest).exists()
 
@@ -227,7 +227,7 @@ def test_a_user_who_may_not_write_the_cache_is_told(node, monkeypatch, caplog):
     owner = OwnerClient(node.cache)
     node.stop()
     monkeypatch.setattr(os, "access", Mock(return_value=False))
-    with pytest.raises(ConfigurationFault, match="run this as root"):
+    with pytest.raises(ConfigurationError, match="run this as root"):
         owner.ask(RemoveTree(digest))
     monkeypatch.setattr(client, "earlier_imports", lambda _: [digest])
     owner.adopt_imports()
@@ -271,5 +271,5 @@ def test_a_short_digest_must_name_one_model():
     known = [f"sha256:{'a' * 12}{digit * 52}" for digit in "12"]
     assert select_among(known, [known[1][:20], known[1]], "") == (known[1],)
     for name, error in ((known[0][:19], "ambiguous"), ("sha256:", "must be"), ("", "must be")):
-        with pytest.raises(ConfigurationFault, match=error):
+        with pytest.raises(ConfigurationError, match=error):
             select_among(known, [name], "")

@@ -1,9 +1,9 @@
 """The prediction of a collection, which `gc --dry-run` prints."""
 
+from gpustack_delivery.api_types.node_store import Watermarks
 from gpustack_delivery.ports import FilesystemUsage
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.planning import CollectionInputs, plan
-from gpustack_delivery.vocabulary.node_store import Watermarks
 
 
 def test_a_plan_stops_at_the_low_watermark(node):

@@ -14,7 +14,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from gpustack_delivery.download.reuse import reuse_files
-from gpustack_delivery.errors import AttemptFault, HostFault
+from gpustack_delivery.errors import AttemptError, HostError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.store import ingest
 from gpustack_delivery.store.incoming import state
@@ -79,7 +79,7 @@ class History:
             ("unreadable records", patch.object(state, "content_of", failing)),
             ("failing syncs", patch.object(self.disk, "sync_file", failing)),
         ]
-        with ExitStack() as stack, suppress(AttemptFault, HostFault):
+        with ExitStack() as stack, suppress(AttemptError, HostError):
             for name, fault in patches:
                 if name in self.faults:
                     stack.enter_context(fault)

@@ -15,7 +15,7 @@ from unittest.mock import DEFAULT, Mock
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host import kernel
 from gpustack_delivery.store import ingest, sharing, upgrades
 from gpustack_delivery.store.files import walk
@@ -212,7 +212,7 @@ def test_all_trees_that_share_a_damaged_file_are_discarded_despite_a_disk_error(
     _, marker = trees.markers()
     entry = trees.manifest(marker.digest).by_path["data"]
     monkeypatch.setattr(trees, "_sync", refuse)
-    with pytest.raises(HostFault):
+    with pytest.raises(HostError):
         trees.discard_damaged(marker, "a file is wrong", entry)
     assert not trees.markers()
 

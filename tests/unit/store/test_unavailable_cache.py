@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.csi_wire import csi_pb2
-from gpustack_delivery.errors import DeliveryError, HostFault
+from gpustack_delivery.errors import DeliveryError, HostError
 from gpustack_delivery.store.layout import CacheRoot
 from spec_tests.waiting import eventually
 from tests.unit.fakes import FakeDisk
@@ -46,7 +46,7 @@ def failing_filesystem(node: NodeHarness, number: int) -> Iterator[list[str]]:
         try:
             refuse("disk", path)
         except OSError as error:
-            raise HostFault("the disk failed") from error
+            raise HostError("the disk failed") from error
 
     with pytest.MonkeyPatch.context() as patch:
         for name in _CALLS:

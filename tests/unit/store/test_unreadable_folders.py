@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.store.checks.judging import State, judge
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.owner.client import OwnerClient
@@ -42,7 +42,7 @@ def test_a_start_keeps_partial_downloads_whose_records_cannot_be_listed(node):
     with cache.partials.begin(digest, 0) as workspace:
         assert workspace.path.exists()
     node.stop()
-    with unreadable(cache.root.digests), suppress(HostFault):
+    with unreadable(cache.root.digests), suppress(HostError):
         cache.open()
         cache.root.close()
     node.start()
@@ -57,7 +57,7 @@ def test_a_model_is_not_removed_while_the_references_cannot_be_listed(node):
     digest = node.start_with_mount()
     root = node.plugin._cache.root
     node.stop()
-    with unreadable(root.references), pytest.raises(HostFault):
+    with unreadable(root.references), pytest.raises(HostError):
         OwnerClient(root.path, set).ask(RemoveTree(digest))
     assert node.tree(digest).exists()
 
@@ -76,7 +76,7 @@ def test_a_cache_whose_trees_cannot_be_listed_is_not_empty(node):
     """`verify` would otherwise report that all is well."""
     node.start_with_mount()
     node.stop()
-    with unreadable(node.cache / "published"), pytest.raises(ConfigurationFault, match="be read"):
+    with unreadable(node.cache / "published"), pytest.raises(ConfigurationError, match="be read"):
         published_digests(node.cache)
 
 

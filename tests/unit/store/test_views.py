@@ -11,10 +11,10 @@ from huggingface_hub import hf_hub_download, snapshot_download
 from huggingface_hub.errors import LocalEntryNotFoundError
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
+from gpustack_delivery.api_types.sources import HubKind, HubSource
 from gpustack_delivery.store import views
 from gpustack_delivery.store.views import HubCacheView, compare_view
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 from spec_tests.waiting import eventually
 from tests.unit.node.fake_hub import manifest_of
 from tests.unit.node.harness import COMMIT, FILES, NodeHarness, read_files

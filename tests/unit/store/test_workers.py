@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import DiskFault
+from gpustack_delivery.errors import DiskError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.store.checks.judging import INTACT
 from gpustack_delivery.store.incoming.buffers import QUEUED_BUFFERS, READER_PIECES, Buffers
@@ -107,7 +107,7 @@ def test_a_failed_download_leaves_no_memory_queued(tmp_path, monkeypatch):
     folder = Folder(tmp_path, {"f": noise(3 * PIECE)})
     monkeypatch.setattr(AppendOnlyFile, "append", Mock(side_effect=OSError(errno.EIO, "")))
     with folder.open() as ingest:
-        with pytest.raises(DiskFault):
+        with pytest.raises(DiskError):
             folder.send(ingest, "f")
         assert folder.workers.buffers._queued == 0
 

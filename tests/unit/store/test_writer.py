@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import DiskFault, FailureReason
+from gpustack_delivery.errors import DiskError, FailureReason
 from gpustack_delivery.host import kernel
 from gpustack_delivery.store.incoming import writer
 from spec_tests.waiting import eventually
@@ -67,7 +67,7 @@ def test_a_failed_write_keeps_the_bytes_before_it(folder: Folder, number: int, c
         else:
             patch.setattr(kernel, call, failing(kernel.allocate, number, lambda _, at, __: at > 0))
         patch.setattr(os, "replace", failing(os.replace, errno.ENOSPC, is_full))
-        with pytest.raises(DiskFault) as caught:
+        with pytest.raises(DiskError) as caught:
             folder.complete()
     assert (caught.value.reason, str(caught.value)) == OUTCOMES[number]
     assert folder.offsets() == {"f": end}
@@ -90,7 +90,7 @@ def test_nothing_behind_a_failed_sync_is_trusted(folder: Folder, what: str) -> N
             folder.workers.checkpoint_bytes = len(CONTENT)
         end = None if what == "whole file" else 2 * CHECKPOINT
         folder.send(ingest, "f", CHECKPOINT, end)
-        with pytest.raises(DiskFault, match="EIO"):
+        with pytest.raises(DiskError, match="EIO"):
             ingest.seal(published_at=0)
     kept = 2 * CHECKPOINT if what == "checkpoint" else CHECKPOINT
     assert folder.offsets() == {"f": kept}
@@ -101,27 +101,27 @@ def test_a_small_file_whose_sync_failed_is_fetched_again(tmp_path: Path) -> None
     """Only the file whose fsync failed is fetched again, as it may exist only in the page cache."""
     folder = Folder(tmp_path, {f"f{number}": noise(100, number) for number in range(5)})
     folder.disk.fail_sync = lambda path: path.name.startswith(folder.verified("f3").stem)
-    with pytest.raises(DiskFault, match="EIO"):
+    with pytest.raises(DiskError, match="EIO"):
         folder.complete()
     folder.disk.fail_sync = lambda _: False
     assert folder.offsets() == {"f3": 0}
 
 
 def test_a_fault_in_the_background_reaches_watchers_and_senders(folder: Folder) -> None:
-    """After a background fsync fails, `check` and further writes both raise `DiskFault`."""
-    faults: list[DiskFault] = []
+    """After a background fsync fails, `check` and further writes both raise `DiskError`."""
+    faults: list[DiskError] = []
 
     def look() -> None:
         try:
             ingest.check()
-        except DiskFault as fault:
+        except DiskError as fault:
             faults.append(fault)
 
     with folder.open() as ingest, ingest.watch(look):
         folder.disk.fail_sync = lambda _: True
         folder.send(ingest, "f", 0, CHECKPOINT)
         eventually(lambda: faults)
-        with pytest.raises(DiskFault):
+        with pytest.raises(DiskError):
             folder.send(ingest, "f", CHECKPOINT)
 
 
@@ -195,14 +195,14 @@ def test_a_direct_write_that_fails_is_not_repeated_buffered(
     once = [True]
     monkeypatch.setattr(os, "write", failing(os.write, errno.EIO, lambda *_: once and once.pop()))
     folder.disk.direct_writes = True
-    with pytest.raises(DiskFault, match="EIO"):
+    with pytest.raises(DiskError, match="EIO"):
         folder.complete()
 
 
 def test_a_disk_that_takes_no_bytes_fails(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     """The write would otherwise be repeated forever."""
     monkeypatch.setattr(os, "write", lambda *_: 0)
-    with pytest.raises(DiskFault, match="EIO"):
+    with pytest.raises(DiskError, match="EIO"):
         folder.complete()
 
 
@@ -237,5 +237,5 @@ def test_two_names_that_the_filesystem_confuses_are_not_sealed(
         "gpustack_delivery.store.ingest.lexists",
         lambda path: os.path.lexists(re.sub("/a$", "/A", str(path))),
     )
-    with pytest.raises(DiskFault, match="two of the model's file names"):
+    with pytest.raises(DiskError, match="two of the model's file names"):
         Folder(tmp_path, {"A": b"first", "a": b"second"}).complete()

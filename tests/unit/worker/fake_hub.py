@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.causes import Cause
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.patterns import EVERYTHING, FileSelection, Patterns
-from gpustack_delivery.vocabulary.sources import HubKind
 
 COMMIT = "c" * 40
 
@@ -25,8 +25,8 @@ class FakeHub(Hub):
             ManifestEntry(path, size if isinstance(size, int) else len(size), "gitsha1:" + "0" * 40)
             for path, size in (files or {"config.json": 2, "weights.bin": 98}).items()
         ]
-        self.fault: HubFault | None = None
-        self.probe_fault: HubFault | None = None
+        self.fault: SourceError | None = None
+        self.probe_fault: SourceError | None = None
         self.accepted = True
         self.calls: list[str] = []
         self.tokens: list[Token | None] = []
@@ -41,7 +41,7 @@ class FakeHub(Hub):
     def down(self) -> None:
         """Fail all further calls with HTTP 503."""
         reason = ResolutionReason.SOURCE_UNAVAILABLE
-        self.fault = HubFault(reason, "HTTP 503", answered=False).because(Cause.SERVER_ERROR)
+        self.fault = SourceError(reason, "HTTP 503", answered=False).because(Cause.SERVER_ERROR)
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
         """Record the call, and return `COMMIT` for any revision."""

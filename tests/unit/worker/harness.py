@@ -7,15 +7,15 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from emulator.idle import wait_until_idle
-from gpustack_delivery.decisions.settings import SECRET_NAME, Setting
-from gpustack_delivery.kube.events import EventRecorder
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     CSI_DRIVERS,
     CSI_NODES,
     DRIVER_NAME,
     NODES,
     SECRETS,
 )
+from gpustack_delivery.decisions.settings import SECRET_NAME, Setting
+from gpustack_delivery.kube.events import EventRecorder
 from gpustack_delivery.worker.controllers import ControllerContext
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.leader_term import LeaderComponent

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Self
 
 from emulator.cluster import Cluster
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.worker.certificates import ServingIdentity
@@ -61,7 +61,7 @@ class Replica:
         """Start the worker, and clean up if that fails."""
         try:
             self.worker.start()
-        except ConfigurationFault:
+        except ConfigurationError:
             self.__exit__()
             raise
         self.serve()

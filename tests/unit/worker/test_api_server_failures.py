@@ -21,11 +21,11 @@ from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.faults import Delay, Gone, Refuse
 from emulator.faults.effects import Effect
+from gpustack_delivery.api_types.resources import DRIVER_NAME
 from gpustack_delivery.decisions.settings import (
     DOWNLOAD_CONCURRENCY,
 )
 from gpustack_delivery.kube import client as adapter
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from spec_tests.waiting import eventually
 from tests.unit.installed.installation import API, Installation, installed
 from tests.unit.worker.replica import ACCOUNT, NAMESPACE, Replica

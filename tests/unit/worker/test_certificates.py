@@ -20,18 +20,18 @@ from cryptography.hazmat.primitives.serialization import (
 from conformance.embedded import Embedded
 from emulator import Cluster
 from emulator.clock import ManualClock
+from gpustack_delivery.api_types.resources import SECRETS
 from gpustack_delivery.errors import (
-    ApiFault,
-    ConfigurationFault,
-    Forbidden,
-    Invalid,
-    NotFound,
-    Unreachable,
+    ConfigurationError,
+    ForbiddenError,
+    InvalidError,
+    KubeError,
+    NotFoundError,
+    UnreachableError,
 )
 from gpustack_delivery.httpd import Response, Server, certificates
 from gpustack_delivery.httpd.certificates import Authority, hosts_of
 from gpustack_delivery.httpd.pem import read_key
-from gpustack_delivery.vocabulary.resources import SECRETS
 from gpustack_delivery.worker.certificates import (
     CertificateDirectory,
     ServingCertificate,
@@ -63,7 +63,7 @@ def write(directory: Path, identity: ServingIdentity, *, with_ca: bool = True) -
 def test_the_replica_that_loses_the_race_for_the_secret_serves_the_winners_certificate() -> None:
     kube = EmulatedKube()
     winner = shared(kube).read()
-    kube.next_errors = [NotFound("not created yet", code=404)]
+    kube.next_errors = [NotFoundError("not created yet", code=404)]
     assert shared(kube).read() == winner
     assert kube.count("create") == 2
     assert [secret["type"] for secret in kube.all(SECRETS)] == ["kubernetes.io/tls"]
@@ -84,7 +84,7 @@ def test_broken_secret_says_what_to_do(data: dict[str, str] | None) -> None:
     kube = EmulatedKube()
     metadata = {"name": "webhook", "namespace": NAMESPACE}
     broken = kube.put(SECRETS, {"metadata": metadata, "data": data})
-    with pytest.raises(ConfigurationFault, match="delete it"):
+    with pytest.raises(ConfigurationError, match="delete it"):
         shared(kube).read()
     assert kube.all(SECRETS) == [broken]
 
@@ -146,8 +146,10 @@ def test_a_foreign_certificate_is_not_reissued(
     assert "lacks public-api.svc" in caplog.text
 
 
-@pytest.mark.parametrize("refusal", [Forbidden("no right", code=403), Invalid("fixed", code=422)])
-def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -> None:
+@pytest.mark.parametrize(
+    "refusal", [ForbiddenError("no right", code=403), InvalidError("fixed", code=422)]
+)
+def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: KubeError) -> None:
     """If a host name cannot be added to the TLS Secret, the existing certificate is used.
 
     This covers the RBAC rules of an older chart and an immutable Secret.
@@ -162,7 +164,7 @@ def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: ApiFault) -
 
 def test_a_mounted_certificate_without_a_ca_file_is_its_own_ca(tmp_path: Path) -> None:
     identity = generate_identity(HOSTS)
-    with pytest.raises(ConfigurationFault, match=r"tls\.crt"):
+    with pytest.raises(ConfigurationError, match=r"tls\.crt"):
         CertificateDirectory(tmp_path).read()
     write(tmp_path, identity, with_ca=False)
     assert CertificateDirectory(tmp_path).read().ca_pem == identity.pair.certificate_pem
@@ -173,7 +175,7 @@ def test_a_mounted_certificate_without_a_ca_file_is_its_own_ca(tmp_path: Path) -
 def test_mismatched_pair_is_refused(tmp_path: Path) -> None:
     write(tmp_path, generate_identity(HOSTS))
     (tmp_path / "tls.key").write_text(generate_identity(HOSTS).pair.key_pem)
-    with pytest.raises(ConfigurationFault, match="cannot be used together"):
+    with pytest.raises(ConfigurationError, match="cannot be used together"):
         ServingCertificate(CertificateDirectory(tmp_path), ManualClock())
 
 
@@ -214,7 +216,7 @@ def test_the_file_at_fault_is_named(
     (tmp_path / name).unlink()
     if content is not None:
         (tmp_path / name).write_text(content)
-    with pytest.raises(ConfigurationFault, match=expected):
+    with pytest.raises(ConfigurationError, match=expected):
         ServingCertificate(CertificateDirectory(tmp_path), ManualClock())
 
 
@@ -343,7 +345,7 @@ def test_the_ca_is_published_before_the_certificate_is_served(tmp_path: Path) ->
 
     def trust(ca_pem: str) -> None:
         if down.pop(0):
-            raise Unreachable("away")
+            raise UnreachableError("away")
         trusted.append(ca_pem)
 
     certificate = ServingCertificate(CertificateDirectory(tmp_path), ManualClock(), trust)
@@ -394,8 +396,8 @@ def test_an_outage_keeps_the_certificate(caplog: pytest.LogCaptureFixture) -> No
     certificate = ServingCertificate(shared(kube), ManualClock())
     before = certificate.ca_pem
     kube.next_errors = [
-        Unreachable("down"),
-        Forbidden("403", detail='cannot get resource "secrets"'),
+        UnreachableError("down"),
+        ForbiddenError("403", detail='cannot get resource "secrets"'),
     ]
     for _ in range(2):
         certificate.refresh()

@@ -6,9 +6,9 @@ import os
 
 import pytest
 
+from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PEER_PORT_NAME
+from gpustack_delivery.api_types.resources import EVENTS, MODEL_STORES, PODS, Json
 from gpustack_delivery.decisions import settings
-from gpustack_delivery.vocabulary.plugin_pods import COMPONENT_SELECTOR, PEER_PORT_NAME
-from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_STORES, PODS, Json
 from gpustack_delivery.worker.public_api.settings_store import SettingsStore
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import secret_data

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, Unreachable
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
+from gpustack_delivery.errors import ConfigurationError, UnreachableError
 from gpustack_delivery.kube.controller import Controller
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.operator import Worker
 from gpustack_delivery.worker.options import WorkerOptions
@@ -89,7 +89,7 @@ def test_losing_the_lease_ends_the_term() -> None:
     clock = SteppedClock()
     with running(kube, clock) as worker:
         eventually(lambda: worker.leading)
-        kube.failing["get leases"] = Unreachable("down")
+        kube.failing["get leases"] = UnreachableError("down")
         for _ in range(11):
             clock.advance(1)
         eventually(lambda: not worker.leading)
@@ -104,7 +104,7 @@ def test_losing_the_lease_ends_the_term() -> None:
 def test_an_unreachable_api_server_does_not_block_the_shutdown() -> None:
     kube = cluster()
     clock = SteppedClock()
-    kube.failing["list"] = Unreachable("down")
+    kube.failing["list"] = UnreachableError("down")
     with running(kube, clock) as worker:
         eventually(lambda: worker.leading)
     assert not worker.leading
@@ -114,18 +114,18 @@ def test_waits_for_the_api_and_then_gives_up() -> None:
     """Startup retries an unreachable API server 30 times."""
     kube = cluster()
     clock = SteppedClock()
-    kube.reviews["selfsubjectreviews"] = Unreachable("away")
+    kube.reviews["selfsubjectreviews"] = UnreachableError("away")
     worker = Worker(OPTIONS, clock, kube)
     with ThreadPoolExecutor() as pool:
         start = pool.submit(worker.start)
         while not start.done():
             clock.advance(2)
-    assert isinstance(start.exception(), Unreachable)
+    assert isinstance(start.exception(), UnreachableError)
     assert kube.count("create selfsubjectreviews") == 31
     worker.stop()
-    with pytest.raises(ConfigurationFault, match="not started"):
+    with pytest.raises(ConfigurationError, match="not started"):
         _ = worker.url
-    with pytest.raises(ConfigurationFault, match="not started"):
+    with pytest.raises(ConfigurationError, match="not started"):
         _ = worker.ca_pem
 
 
@@ -134,14 +134,14 @@ def test_a_port_in_use_is_reported() -> None:
     with running(kube, SteppedClock()) as worker:
         port = int(worker.url.rpartition(":")[2])
         other = Worker(replace(OPTIONS, webhook_port=port), SteppedClock(), cluster())
-        with pytest.raises(ConfigurationFault, match=f"127.0.0.1 port {port}"):
+        with pytest.raises(ConfigurationError, match=f"127.0.0.1 port {port}"):
             other.start()
         other.stop()
 
 
 def test_a_certificate_folder_without_a_certificate_stops_the_start(tmp_path: Path) -> None:
     worker = Worker(replace(OPTIONS, certificate_directory=tmp_path), SteppedClock(), cluster())
-    with pytest.raises(ConfigurationFault, match=r"tls\.crt"):
+    with pytest.raises(ConfigurationError, match=r"tls\.crt"):
         worker.start()
     worker.stop()
 

@@ -9,19 +9,19 @@ from weakref import WeakValueDictionary
 import msgspec
 import pytest
 
+from gpustack_delivery.api_types.resources import DRIVER_NAME
 from gpustack_delivery.decisions.pods.restarting import PodNeeds
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.kube.client import PAGE_SIZE
 from gpustack_delivery.kube.responses import decode, page_of
 from gpustack_delivery.ports import ListPage, ListSelection
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from gpustack_delivery.worker.informers import Informers
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube, gone
 from tests.unit.fakes import ManualClock
 
 
-@pytest.mark.parametrize("errors", [[None, gone()], [Unreachable("busy", code=503)]])
+@pytest.mark.parametrize("errors", [[None, gone()], [UnreachableError("busy", code=503)]])
 def test_a_slow_list_that_leads_to_no_watch_is_not_repeated_at_once(errors: list[Any]) -> None:
     """An API server remembers 75 seconds of changes, so a watch cannot follow a longer list."""
     kube, clock = EmulatedKube(), ManualClock()

@@ -8,13 +8,13 @@ from contextlib import suppress
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import NodeStoreSpec
+from gpustack_delivery.api_types.resources import EVENTS, SECRETS, VALIDATING_WEBHOOKS, Json
 from gpustack_delivery.cli.doctor.installation import LABEL, Installation
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.settings import check_settings
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.node.configuration import check, settings_of
-from gpustack_delivery.vocabulary.node_store import NodeStoreSpec
-from gpustack_delivery.vocabulary.resources import EVENTS, SECRETS, VALIDATING_WEBHOOKS, Json
 from gpustack_delivery.worker.controllers.node_stores import NodeStores
 from gpustack_delivery.worker.public_api.settings_store import Edit, SettingsStore
 from gpustack_delivery.worker.public_api.statuses import StatusError

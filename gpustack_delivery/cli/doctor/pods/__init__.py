@@ -12,7 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from gpustack_delivery.cli.doctor.finding import Notice, Problem, named
+from gpustack_delivery.api_types.resources import PODS, Json
+from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, named
 from gpustack_delivery.cli.doctor.objects import ClusterObjects, full_name
 from gpustack_delivery.cli.doctor.pods.diagnosis import Diagnosis, Step
 from gpustack_delivery.cli.doctor.pods.facts import has_ended
@@ -23,10 +24,9 @@ from gpustack_delivery.cli.shell import Command, command
 from gpustack_delivery.decisions.messages import count
 from gpustack_delivery.decisions.pods.volumes import used_model_volumes
 from gpustack_delivery.kube.objects import list_all
-from gpustack_delivery.vocabulary.resources import PODS, Json
 
 
-def check_pods(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
+def check_pods(objects: ClusterObjects, now: float) -> Iterator[ProblemError | str]:
     """Yield a result for each diagnosis, the worst first, or else how many Pods use models."""
     judge = Judge(objects, now)
     uncreated = Uncreated(objects, now)
@@ -46,7 +46,9 @@ def check_pods(objects: ClusterObjects, now: float) -> Iterator[Problem | str]:
         yield f"{total} with model volumes, and all have them"
 
 
-def _line(objects: ClusterObjects, diagnosis: Diagnosis, pods: Sequence[Json]) -> Problem | str:
+def _line(
+    objects: ClusterObjects, diagnosis: Diagnosis, pods: Sequence[Json]
+) -> ProblemError | str:
     if diagnosis.ours:
         names = [f"{full_name(pod)} on {pod['spec'].get('nodeName')}" for pod in pods]
     else:
@@ -54,7 +56,7 @@ def _line(objects: ClusterObjects, diagnosis: Diagnosis, pods: Sequence[Json]) -
     message = f"{count(len(pods), 'Pod')} {diagnosis.verb} ({named(names)}): {diagnosis.why}"
     if not diagnosis.remedy:
         return message
-    kind = Problem if diagnosis.ours else Notice
+    kind = ProblemError if diagnosis.ours else NoticeError
     return kind(message, diagnosis.remedy, *_commands(objects, diagnosis.step, pods[0]))
 
 

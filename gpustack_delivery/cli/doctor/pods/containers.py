@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.pods.diagnosis import CANNOT_START, Diagnosis, Step
 from gpustack_delivery.cli.doctor.pods.facts import has_ended, scheduled_at
 from gpustack_delivery.decisions.pods.missing_paths import (
@@ -11,8 +13,6 @@ from gpustack_delivery.decisions.pods.missing_paths import (
     containers_with_status,
     missing_path,
 )
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.wire import optional_time
 
 _STARTING: Final = frozenset({"", "ContainerCreating", "PodInitializing"})
 _BACKING_OFF: Final = "CrashLoopBackOff"

@@ -10,6 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.node_store import MAX_MODELS, ModelState
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.causes import REPLACE_DAMAGED
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.pods.diagnosis import Diagnosis, Step
@@ -22,9 +25,6 @@ from gpustack_delivery.decisions.health import NodeState, judge_store
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
 from gpustack_delivery.decisions.readiness import refusal, resolved_at
 from gpustack_delivery.kube.objects import event_time, last_event
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.node_store import MAX_MODELS, ModelState
-from gpustack_delivery.vocabulary.resources import Json
 
 _VERB: Final = "cannot rely on the model"
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.cli.doctor.pods.facts import lost_its_sandbox
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
 from gpustack_delivery.decisions.pods.volumes import model_volume_names, volumes_are_mounted
 from gpustack_delivery.kube.objects import event_time, last_event
-from gpustack_delivery.vocabulary.resources import Json
 
 RETRY_SECONDS: Final = 200.0
 """kubelet retries a failed mount within this time."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.resources import Json
-from gpustack_delivery.vocabulary.wire import optional_time
 
 GRACE_SECONDS: Final = 60.0
 """How long a Pod may take to start or terminate before that can be a problem.

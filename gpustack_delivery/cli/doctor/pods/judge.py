@@ -8,6 +8,14 @@ from dataclasses import replace
 from functools import cache, cached_property, partial
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import DEGRADED, ArtifactStatus, ModelArtifact
+from gpustack_delivery.api_types.audience import UNRECORDED
+from gpustack_delivery.api_types.conditions import holds
+from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeployment
+from gpustack_delivery.api_types.node_store import ModelState
+from gpustack_delivery.api_types.resources import CLAIMS, Json, Resource
+from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.pods.containers import (
     KEEPS_FAILING,
@@ -44,17 +52,9 @@ from gpustack_delivery.decisions.pods.volumes import (
     volumes_are_mounted,
 )
 from gpustack_delivery.decisions.readiness import is_outdated_refusal, never_mounts, refusal
-from gpustack_delivery.errors import FailureReason, Forbidden
+from gpustack_delivery.errors import FailureReason, ForbiddenError
 from gpustack_delivery.kube.objects import event_time, get_or_none, last_event
-from gpustack_delivery.node.delivery_faults import HUB_FAILURES
-from gpustack_delivery.vocabulary.artifact import DEGRADED, ArtifactStatus, ModelArtifact
-from gpustack_delivery.vocabulary.audience import UNRECORDED
-from gpustack_delivery.vocabulary.conditions import holds
-from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS, ModelDeployment
-from gpustack_delivery.vocabulary.node_store import ModelState
-from gpustack_delivery.vocabulary.resources import CLAIMS, Json, Resource
-from gpustack_delivery.vocabulary.sources import HubSource
-from gpustack_delivery.vocabulary.wire import optional_time
+from gpustack_delivery.node.delivery_errors import HUB_FAILURES
 
 _KEEP_THEM: Final = "; keep the Pods until a new one has started, and postpone drains"
 _CANNOT_RESTART: Final = "would not survive an eviction or a reboot"
@@ -319,14 +319,14 @@ class Judge:
 
 
 def _deployment(objects: ClusterObjects, name: str, namespace: str) -> ModelDeployment | None:
-    with suppress(Forbidden):
+    with suppress(ForbiddenError):
         body = get_or_none(objects.kube, MODEL_DEPLOYMENTS, name, namespace)
         return ModelDeployment.from_wire(body) if body else None
     return None
 
 
 def _is_deleted(objects: ClusterObjects, kind: Resource, name: str, namespace: str) -> bool:
-    with suppress(Forbidden):
+    with suppress(ForbiddenError):
         body = get_or_none(objects.kube, kind, name, namespace)
         return body is None or (kind == CLAIMS and "deletionTimestamp" in body["metadata"])
     return False

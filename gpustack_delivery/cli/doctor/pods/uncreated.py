@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from gpustack_delivery.cli.doctor.finding import Notice
+from gpustack_delivery.api_types.resources import DRIVER_NAME, Json
+from gpustack_delivery.api_types.wire import optional_time
+from gpustack_delivery.cli.doctor.finding import NoticeError
 from gpustack_delivery.cli.doctor.objects import ClusterObjects, full_name, resource_of
 from gpustack_delivery.cli.shell import command
 from gpustack_delivery.decisions.pods.claims import claimed
 from gpustack_delivery.kube.objects import event_time, get_or_none, last_event
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
-from gpustack_delivery.vocabulary.wire import optional_time
 
 _LONGEST_BACKOFF_SECONDS: Final = 1200.0
 """Longer than the 1,000 seconds for which Kubernetes' controllers back off at most."""
@@ -34,7 +34,7 @@ class Uncreated:
         for owner in pod["metadata"].get("ownerReferences") or ():
             self._created_at[owner["uid"]] = max(created, self._created_at.get(owner["uid"], 0.0))
 
-    def check(self) -> Iterator[Notice]:
+    def check(self) -> Iterator[NoticeError]:
         """Yield a warning for each workload with a model whose last try to create a Pod failed."""
         for uid, events in self._objects.events("reason=FailedCreate").items():
             event = last_event(events)
@@ -47,7 +47,7 @@ class Uncreated:
             resource = resource_of(about["apiVersion"], kind)
             owner = get_or_none(self._objects.kube, resource, about["name"], namespace)
             if owner and _wants_pods(owner) and _wants_a_model(owner.get("spec")):
-                yield Notice(
+                yield NoticeError(
                     f"{kind} {full_name(owner)} cannot create its Pods: {event.get('message')}",
                     "correct that; the controller tries again within 17 minutes",
                     command("kubectl describe {} -n {} {}", kind.lower(), namespace, about["name"]),

@@ -13,14 +13,14 @@ import pytest
 from conformance.embedded import PLUGIN_ACCOUNT, EmbeddedPlugin
 from emulator.hubs import Proxy
 from emulator.node import Node
+from gpustack_delivery.api_types.node_store import NodeModelStore
 from gpustack_delivery.cli import doctor
 from gpustack_delivery.cli.doctor import disk
-from gpustack_delivery.cli.doctor.finding import Problem, check
+from gpustack_delivery.cli.doctor.finding import ProblemError, check
 from gpustack_delivery.cli.doctor.node import _watermarks
 from gpustack_delivery.decisions.settings import OCI_REGISTRIES, S3_ENDPOINTS
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts
 from gpustack_delivery.ports import FilesystemUsage
-from gpustack_delivery.vocabulary.node_store import NodeModelStore
 from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.fakes import refusing_address
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
@@ -160,7 +160,7 @@ def test_models_are_not_other_data_before_the_first_report(
     body = doctor_on_node.installation.cluster.client.get(API, "NodeModelStore", node.name)
     store = NodeModelStore.from_wire(body | {"status": {}})
     monkeypatch.setattr(KernelDisk, "usage", lambda _self, _path: FilesystemUsage(1000, 900))
-    with pytest.raises(Problem, match="above the high watermark") as raised:
+    with pytest.raises(ProblemError, match="above the high watermark") as raised:
         _watermarks(store, node.kubelet_dir, node.cache_root)
     assert "other data" not in str(raised.value)
 

@@ -14,7 +14,7 @@ from emulator.hubs import Status
 from gpustack_delivery.cli import doctor
 from gpustack_delivery.cli.doctor.installation import Installation as FoundInstallation
 from gpustack_delivery.cli.doctor.installation import check_objects
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.store.layout import CacheRoot
 from tests.repository.charts import ours
@@ -124,7 +124,7 @@ def test_a_pod_on_a_failed_cache_is_reported_without_advice_to_recreate_it(
     env: Installation, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def probe(*_: object, **__: object) -> None:
-        raise HostFault("it does not answer") from OSError(errno.EIO, "")
+        raise HostError("it does not answer") from OSError(errno.EIO, "")
 
     env.mounted("reading", "tiny", "team-a")
     with monkeypatch.context() as patch:

@@ -9,7 +9,7 @@ import pytest
 
 from emulator import Cluster
 from emulator.clock import ManualClock
-from gpustack_delivery.vocabulary.wire import format_time
+from gpustack_delivery.api_types.wire import format_time
 from tests.unit.cli.doctor.test_cluster import create, run_doctor
 from tests.unit.cli.doctor.test_cluster import pod as our_pod
 from tests.unit.cli.doctor.test_statuses import STORE_SPEC, install_without_webhooks, register

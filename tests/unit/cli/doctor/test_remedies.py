@@ -24,7 +24,7 @@ from emulator.contracts import Json
 from emulator.hubs import Flip, Status
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.causes import REPLACE_DAMAGED
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.store.layout import CacheRoot
 from tests.repository.charts import ours
 from tests.unit.cli.doctor.test_cluster import run_doctor
@@ -424,7 +424,7 @@ def test_a_pod_can_leave_a_node_whose_cache_is_unavailable(
 
     def fail_on_node_a(root: CacheRoot, *args: Any, **kwargs: Any) -> Any:
         if root.trash.is_relative_to(operator.node.cache_root):
-            raise HostFault("it does not answer") from OSError(errno.EIO, "")
+            raise HostError("it does not answer") from OSError(errno.EIO, "")
         return probe(root, *args, **kwargs)
 
     env.embedded.start_plugin(env.cluster.add_node("node-b"))

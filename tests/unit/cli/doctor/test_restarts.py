@@ -7,14 +7,14 @@ import re
 import pytest
 
 from emulator.hubs import Status
+from gpustack_delivery.api_types.artifact import DEGRADED, ModelArtifact
+from gpustack_delivery.api_types.conditions import holds
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.cli import doctor
 from gpustack_delivery.decisions.settings import DELIVERY_MODE, PEER_SYNC
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.kube.client import KubeClient
 from gpustack_delivery.ports import ListSelection
-from gpustack_delivery.vocabulary.artifact import DEGRADED, ModelArtifact
-from gpustack_delivery.vocabulary.conditions import holds
-from gpustack_delivery.vocabulary.resources import Json
 from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.cli.doctor.test_outages import Capture, env, until_counted
 from tests.unit.cli.team import add_pod
@@ -178,7 +178,7 @@ def test_no_count_is_zero_while_the_pods_cannot_be_read(
     def refusing(call):
         def refuse(kube: KubeClient, selection: ListSelection, position: str):
             if selection.field_selector == "status.phase=Running":
-                raise ApiFault("refused", code=code)
+                raise KubeError("refused", code=code)
             return call(kube, selection, position)
 
         return refuse

@@ -7,8 +7,8 @@ import pytest
 from conformance.embedded import Embedded
 from emulator import Cluster
 from emulator.clock import ManualClock
+from gpustack_delivery.api_types.node_store import Capacity
 from gpustack_delivery.decisions.node.reporting import ReportFacts, content
-from gpustack_delivery.vocabulary.node_store import Capacity
 from tests.unit.cli.doctor.test_cluster import create, run_doctor
 from tests.unit.installed.installation import API
 

@@ -15,7 +15,7 @@ from emulator.chart import render
 from emulator.k8s_wire import plugins_pb2
 from emulator.plugin_calls import REGISTRATION, method
 from gpustack_delivery.cli.processes import model_manager as command
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.node import process
 from gpustack_delivery.node.csi.registrar import Registrar
 from spec_tests.waiting import eventually
@@ -45,7 +45,7 @@ def test_the_defaults_are_the_documented_ones(monkeypatch: pytest.MonkeyPatch) -
 
 def test_peer_sync_requires_a_service_account() -> None:
     """--peer-sync-port without --peer-sync-service-account is an error that names the latter."""
-    with pytest.raises(ConfigurationFault, match="--peer-sync-service-account is required"):
+    with pytest.raises(ConfigurationError, match="--peer-sync-service-account is required"):
         process.options_of(parsed("--node-name", "node-a", "--peer-sync-port", "1"))
 
 

@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 import yaml
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import EVERYTHING, Patterns
 from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_weights
 from gpustack_delivery.decisions.artifacts.needed_files import describe_left_out
 from gpustack_delivery.terminal import one_line
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import EVERYTHING, Patterns
 
 INDEX = "model.safetensors.index.json:0"
 SHARDS = f"model-00001-of-00002.safetensors:50 model-00002-of-00002.safetensors:50 {INDEX}"

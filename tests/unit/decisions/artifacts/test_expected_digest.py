@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from gpustack_delivery.api_types.artifact import RESOLVED, Resolved
+from gpustack_delivery.api_types.conditions import find
 from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepFailure, StepSuccess
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import RESOLVED, Resolved
-from gpustack_delivery.vocabulary.conditions import find
 from tests.unit.decisions.lifecycle import (
     CLAIM,
     DIGEST,

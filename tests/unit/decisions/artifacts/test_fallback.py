@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from gpustack_delivery.api_types.artifact import DigestSource, NodeCounts
 from gpustack_delivery.decisions.artifacts.fallback import with_availability
 from gpustack_delivery.decisions.artifacts.outcomes import Outcome, StepFailure
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import DigestSource, NodeCounts
 from tests.unit.decisions.lifecycle import (
     COMMIT,
     DAY,

@@ -9,11 +9,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import EVERYTHING, Patterns
 from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_weights
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
-from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.patterns import EVERYTHING, Patterns
+from gpustack_delivery.errors import ResolutionReason, SourceError
 
 INDEX = "model.safetensors.index.json"
 shard = "model-{:05}-of-00130.safetensors".format
@@ -133,7 +133,7 @@ def test_only_the_weight_map_names_shards(indent):
 
 def test_a_failed_request_is_not_repeated_for_other_indexes():
     """After one shard index fails to download, no other is requested, as each could time out."""
-    read = Mock(side_effect=HubFault(ResolutionReason.SOURCE_UNAVAILABLE, "a timeout"))
+    read = Mock(side_effect=SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "a timeout"))
     assert not warnings([INDEX, shard(1), f"a/{INDEX}"], read)
     assert read.call_count == 1
 

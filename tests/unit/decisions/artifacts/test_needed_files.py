@@ -6,8 +6,8 @@ import re
 
 import pytest
 
+from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
-from gpustack_delivery.vocabulary.patterns import Patterns
 
 PATHS = [
     *("README.md", "chat_template.jinja", "config.json", "merges.txt", "modeling_tiny.py"),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState
 from gpustack_delivery.decisions.artifacts.node_counts import count
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 
 
 def downloading(downloaded: int, size: int = 100) -> ModelEntry:

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState
 from gpustack_delivery.decisions.artifacts.progress import measure, no_progress_reason
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 
 DIGEST = "sha256:" + "12" * 32
 

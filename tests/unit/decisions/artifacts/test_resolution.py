@@ -7,6 +7,7 @@ from itertools import cycle
 
 import pytest
 
+from gpustack_delivery.api_types.artifact import ArtifactStatus, DigestSource, Resolved
 from gpustack_delivery.decisions.artifacts.outcomes import (
     Outcome,
     SecretLookup,
@@ -15,7 +16,6 @@ from gpustack_delivery.decisions.artifacts.outcomes import (
 )
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Schedule, Step
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.vocabulary.artifact import ArtifactStatus, DigestSource, Resolved
 from tests.unit.decisions.lifecycle import (
     COMMIT,
     DAY,

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
+from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.decisions.artifacts.unused_patterns import describe_unused
-from gpustack_delivery.vocabulary.patterns import Patterns
 
 FILES = (
     "1_Pooling/config.json",

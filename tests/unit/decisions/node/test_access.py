@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from gpustack_delivery.api_types.artifact import ModelArtifact, Resolved
+from gpustack_delivery.api_types.audience import EVERYONE, NOBODY, UNRECORDED, Audience, Scope
+from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.api_types.sources import HubKind, HubSource
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.node.access import audience_of, may_have
-from gpustack_delivery.vocabulary.artifact import ModelArtifact, Resolved
-from gpustack_delivery.vocabulary.audience import EVERYONE, NOBODY, UNRECORDED, Audience, Scope
-from gpustack_delivery.vocabulary.patterns import Patterns
-from gpustack_delivery.vocabulary.sources import HubKind, HubSource
 
 DIGEST = "sha256:" + "ab" * 32
 COMMIT = "c" * 40

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import KubeletThresholds, Watermarks
 from gpustack_delivery.decisions.node.capacity import (
     effective,
     fits,
     used_percent,
 )
 from gpustack_delivery.ports import FilesystemUsage
-from gpustack_delivery.vocabulary.node_store import KubeletThresholds, Watermarks
 
 GIB = 2**30
 

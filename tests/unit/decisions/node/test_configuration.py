@@ -6,6 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import (
+    DownloadLimits,
+    HubAccess,
+    KubeletThresholds,
+    NodeStoreSpec,
+    Watermarks,
+)
+from gpustack_delivery.api_types.stores import ModelStore
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.node.configuration import (
     check,
@@ -14,14 +22,6 @@ from gpustack_delivery.decisions.node.configuration import (
     settings_of,
 )
 from gpustack_delivery.decisions.settings import effective
-from gpustack_delivery.vocabulary.node_store import (
-    DownloadLimits,
-    HubAccess,
-    KubeletThresholds,
-    NodeStoreSpec,
-    Watermarks,
-)
-from gpustack_delivery.vocabulary.stores import ModelStore
 
 DEFAULTS = effective({}, {})
 GPU = {"pool": "gpu"}

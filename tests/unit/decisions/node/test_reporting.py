@@ -7,6 +7,13 @@ from math import inf
 
 import pytest
 
+from gpustack_delivery.api_types.conditions import Condition, find
+from gpustack_delivery.api_types.node_store import (
+    Capacity,
+    ModelEntry,
+    ModelState,
+    NodeStoreStatus,
+)
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node.reporting import (
     REASON_DESCRIPTIONS,
@@ -21,13 +28,6 @@ from gpustack_delivery.decisions.node.reporting import (
     should_write,
 )
 from gpustack_delivery.errors import FailureReason
-from gpustack_delivery.vocabulary.conditions import Condition, find
-from gpustack_delivery.vocabulary.node_store import (
-    Capacity,
-    ModelEntry,
-    ModelState,
-    NodeStoreStatus,
-)
 
 NOW = 1_800_000_000.5
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.resources import DRIVER_NAME, Json
 from gpustack_delivery.decisions.pods.client_home import SuspectPod, suspects
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, Json
 
 HOME = "/root/.cache/huggingface"
 

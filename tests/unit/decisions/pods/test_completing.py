@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.pods.completing import complete, incomplete_volumes, name_denial
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.resources import Json
 
 DIGEST = "sha256:" + "12" * 32
 NAME_ONLY = {"artifact": "tiny"}

@@ -7,6 +7,9 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS
+from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.decisions.pods.consuming import (
     CONSUMER_LABEL,
     MountedArtifact,
@@ -18,10 +21,7 @@ from gpustack_delivery.decisions.pods.preference import (
     PREFERRED,
     TOPOLOGY_ANNOTATION,
 )
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
-from gpustack_delivery.vocabulary.metadata import Metadata
-from tests.unit.vocabulary.wrong_values import variants
+from tests.unit.api_types.wrong_values import variants
 
 DIGEST = "sha256:" + "12" * 32
 OWNER = PodOwner(MODEL_DEPLOYMENTS, Metadata("serve", "team-a", uid="u-9"))

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import NodeModelStore, OutageRecord
 from gpustack_delivery.decisions.pods.preference import (
     LAST_APPLIED,
     PREFERRED,
@@ -13,7 +14,6 @@ from gpustack_delivery.decisions.pods.preference import (
     term,
     usable_copies,
 )
-from gpustack_delivery.vocabulary.node_store import NodeModelStore, OutageRecord
 
 OWN_TERMS = {"affinity": {"nodeAffinity": {PREFERRED: [term(["elsewhere"])]}}}
 EMPTY_LIST = {"affinity": {"nodeAffinity": {}}}

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH, ModelPrefetch
 from gpustack_delivery.decisions.pods.rendering import (
     ATTEMPT,
     PodAdditions,
@@ -16,7 +17,6 @@ from gpustack_delivery.decisions.pods.rendering import (
     volume,
     warm_up,
 )
-from gpustack_delivery.vocabulary.prefetch import LABEL_PREFETCH, ModelPrefetch
 from tests.unit.decisions.builders import DIGEST, OTHER, artifact, claimed, prefetch, rendering
 
 DEDICATED = Taint("dedicated", "gpu", "NoSchedule")

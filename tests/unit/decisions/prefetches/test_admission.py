@@ -6,6 +6,9 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.prefetch import PrefetchSpec, Retention
+from gpustack_delivery.api_types.selector import Selector
+from gpustack_delivery.api_types.stores import BindingSpec, StoreSpec
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.prefetches.admission import (
     read_prefetch,
@@ -16,9 +19,6 @@ from gpustack_delivery.decisions.prefetches.admission import (
     validate_targets,
 )
 from gpustack_delivery.decisions.prefetches.budget import PrefetchDemand
-from gpustack_delivery.vocabulary.prefetch import PrefetchSpec, Retention
-from gpustack_delivery.vocabulary.selector import Selector
-from gpustack_delivery.vocabulary.stores import BindingSpec, StoreSpec
 from tests.unit.decisions.builders import DIGEST, OTHER
 
 BINDING: dict[str, Any] = {"storeRefs": [{"name": "a"}, {"name": "b"}], "quota": {"bytes": "1Gi"}}

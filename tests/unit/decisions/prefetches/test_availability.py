@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.conditions import find
+from gpustack_delivery.api_types.node_store import ModelState
+from gpustack_delivery.api_types.prefetch import ModelPrefetch, PrefetchStatus
 from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary, describe
-from gpustack_delivery.vocabulary.artifact import ModelArtifact
-from gpustack_delivery.vocabulary.conditions import find
-from gpustack_delivery.vocabulary.node_store import ModelState
-from gpustack_delivery.vocabulary.prefetch import ModelPrefetch, PrefetchStatus
 from tests.unit.decisions.builders import NOW, artifact, claimed, entry, prefetch
 
 READY = TargetState.READY

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 import pytest
 
+from gpustack_delivery.api_types.conditions import find
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState
+from gpustack_delivery.api_types.stores import ModelStoreBinding
 from gpustack_delivery.decisions.prefetches.budget import Footprint, account, measure
-from gpustack_delivery.vocabulary.conditions import find
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
-from gpustack_delivery.vocabulary.stores import ModelStoreBinding
 from tests.unit.decisions.builders import DIGEST, NOW, OTHER, SIZE, artifact, entry
 
 BINDING = ModelStoreBinding.from_wire(

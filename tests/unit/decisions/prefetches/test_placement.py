@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from gpustack_delivery.api_types.consumers import InstanceType
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.prefetch import Placement
+from gpustack_delivery.api_types.selector import Requirement, Selector
 from gpustack_delivery.decisions.prefetches.placement import (
     covers,
     expand,
     fault_of,
     matcher,
 )
-from gpustack_delivery.vocabulary.consumers import InstanceType
-from gpustack_delivery.vocabulary.metadata import Metadata
-from gpustack_delivery.vocabulary.prefetch import Placement
-from gpustack_delivery.vocabulary.selector import Requirement, Selector
 
 OS = {"kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}
 GPU = {"acceleratable.feature.gpustack.ai/nvidia": "true", **OS}

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState
 from gpustack_delivery.decisions.pods.rendering import WarmUpPod
 from gpustack_delivery.decisions.prefetches.planning import (
     INITIAL_BACKOFF_SECONDS,
@@ -21,7 +22,6 @@ from gpustack_delivery.decisions.prefetches.planning import (
     pins,
     plan,
 )
-from gpustack_delivery.vocabulary.node_store import ModelEntry, ModelState
 from tests.unit.decisions.builders import DIGEST, HOUR, NOW, OTHER, artifact, entry, pod, prefetch
 
 NODES = ("node-a", "node-b")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from gpustack_delivery.api_types.conditions import Condition, find
+from gpustack_delivery.api_types.node_store import DownloadLimits, NodeModelStore
+from gpustack_delivery.api_types.stores import ModelStore, PoolCapacity, StoreStatus
 from gpustack_delivery.decisions.prefetches.pooling import PoolNode, describe
-from gpustack_delivery.vocabulary.conditions import Condition, find
-from gpustack_delivery.vocabulary.node_store import DownloadLimits, NodeModelStore
-from gpustack_delivery.vocabulary.stores import ModelStore, PoolCapacity, StoreStatus
 
 NOW = 1_000_000.0
 GPU = {"pool": "gpu"}

@@ -6,7 +6,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
-from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_ARTIFACTS
+from gpustack_delivery.api_types.resources import EVENTS, MODEL_ARTIFACTS
 from spec_tests.waiting import eventually
 from tests.unit.node.csi.test_waiting_calls import waiting_calls
 from tests.unit.node.harness import FILES, NodeHarness

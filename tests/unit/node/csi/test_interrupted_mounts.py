@@ -6,7 +6,7 @@ from unittest.mock import Mock, PropertyMock
 
 import pytest
 
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.node.csi import service
 from gpustack_delivery.node.csi.call_threads import CallThreads
 from gpustack_delivery.node.csi.mounting import Mounter
@@ -73,6 +73,6 @@ def test_a_published_tree_that_never_passes_its_check_ends_the_call(node, digest
 def test_a_call_without_a_spare_thread_answers_with_the_progress(node, monkeypatch, caplog):
     digest = node.start_blocked_download()
     node.call_seconds = 120
-    monkeypatch.setattr(CallThreads, "extra_thread", Mock(side_effect=HostFault("no thread")))
+    monkeypatch.setattr(CallThreads, "extra_thread", Mock(side_effect=HostError("no thread")))
     assert node.publish(digest)[0] == "ABORTED"
     assert "answered without waiting: no thread" in caplog.text

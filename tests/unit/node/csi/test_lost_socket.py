@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.api_types.resources import DRIVER_NAME
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.node.csi.registrar import Registrar
 from gpustack_delivery.node.csi.socket_server import POLL_SECONDS, driver_name
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME
 from spec_tests.waiting import eventually, pause
 from tests.unit.node.harness import NodeHarness
 
@@ -26,7 +26,7 @@ def answers(path: Path) -> bool:
 def driver_answers(path: Path) -> bool:
     try:
         return driver_name(path, timeout_seconds=5) == DRIVER_NAME
-    except ConfigurationFault:
+    except ConfigurationError:
         return False
 
 

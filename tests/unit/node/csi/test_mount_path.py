@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.errors import UnreachableError
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import FILES, NodeHarness
 
@@ -14,7 +14,7 @@ from tests.unit.node.harness import FILES, NodeHarness
 def test_the_plugin_is_live_but_not_ready_until_the_artifacts_are_read(node: NodeHarness) -> None:
     """While the API is unreachable, mounts are UNAVAILABLE and /readyz is 503."""
     digest = node.add_artifact()
-    node.kube.next_errors.extend(Unreachable("away", code=503) for _ in range(40))
+    node.kube.next_errors.extend(UnreachableError("away", code=503) for _ in range(40))
     node.start(wait=False)
     assert node.publish(digest)[0] == "UNAVAILABLE"
     assert node.https("/readyz")[0] == 503

@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from gpustack_delivery.api_types.node_store import ByteSource
+from gpustack_delivery.api_types.resources import EVENTS, Json
 from gpustack_delivery.node.attempt_state import Attempt
-from gpustack_delivery.vocabulary.node_store import ByteSource
-from gpustack_delivery.vocabulary.resources import EVENTS, Json
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NODE, NodeHarness
 

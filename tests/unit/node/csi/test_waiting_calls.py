@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import AttemptFault, FailureReason, Pending
+from gpustack_delivery.errors import AttemptError, FailureReason, PendingError
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.node.csi.socket_server import WORKERS
@@ -73,7 +73,7 @@ def test_a_call_keeps_waiting_while_the_download_changes_its_source(
 
 def test_a_failure_is_returned_at_once(node: NodeHarness, digest: str) -> None:
     call = start_waiting_call(node, digest)
-    node.hub.fetch_fault = AttemptFault(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.fetch_fault = AttemptError(FailureReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.hub.gate.set()
     assert call.result(timeout=20)[0] == "UNAVAILABLE"
 
@@ -158,7 +158,7 @@ def test_an_unpublish_just_before_a_call_begins_to_wait_prevents_the_mount(
 
     def then_unpublish(*arguments, **keywords):
         monkeypatch.undo()
-        with pytest.raises(Pending) as pending:
+        with pytest.raises(PendingError) as pending:
             publish(*arguments, **keywords)
         assert node.unpublish("early") == ("OK", "")
         node.hub.gate.set()

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from emulator.contracts import Json
-from gpustack_delivery.vocabulary.sources.purposes import SEND_TO
+from gpustack_delivery.api_types.sources.purposes import SEND_TO
 from spec_tests.targets.loopback import free_port
 from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, Installation, installed

@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources.containers import CREDENTIAL, SAS_KEY
 from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, SIGNATURE_POLICY
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.buckets import azure
 from gpustack_delivery.sources.buckets.hub import Buckets
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.sources.containers import CREDENTIAL, SAS_KEY
 from tests.azurite import Azurite, access_token
 from tests.azurite import azurite as start_azurite
 from tests.servers import sums
@@ -52,7 +52,7 @@ def download(
 
 
 def refusal(server: Azurite, folder: str, secret: Mapping[str, str]) -> str:
-    with pytest.raises(HubFault) as caught:
+    with pytest.raises(SourceError) as caught:
         download(server, folder, secret)
     return f"{caught.value.reason}: {caught.value}"
 

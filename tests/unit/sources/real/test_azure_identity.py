@@ -8,10 +8,10 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from gpustack_delivery.api_types.sources import roles
+from gpustack_delivery.api_types.sources.expiry import claims_of
 from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, CA_BUNDLE
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.sources import roles
-from gpustack_delivery.vocabulary.sources.expiry import claims_of
 from tests.azurite import access_token, azurite
 from tests.repository.test_recipes import examples
 from tests.unit.installed.installation import API, NAMESPACE

@@ -11,8 +11,8 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub, ModelScopeHub
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions.settings import ENDPOINTS
-from gpustack_delivery.vocabulary.sources import HubKind
 from tests.azurite import ACCOUNT
 from tests.servers import KEYS, PASSWORD
 from tests.unit.installed.installation import API

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import yaml
 
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions.setting_parsers import hub_parser
 from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, S3_ENDPOINTS
-from gpustack_delivery.vocabulary.sources import HubKind
 from spec_tests.targets.loopback import free_port
 from tests import servers
 from tests.repository.tree import ROOT

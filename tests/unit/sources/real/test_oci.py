@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.net.http import Http, TransportFault
+from gpustack_delivery.api_types.sources.registries import LOGIN
+from gpustack_delivery.errors import ResolutionReason, SourceError
+from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.oci import Registries
-from gpustack_delivery.vocabulary.sources.registries import LOGIN
 from tests.servers import Registry, TokenService
 from tests.unit.net.helpers import read_all, reason_of
 
@@ -85,16 +85,16 @@ def test_token_and_storage_hosts_are_called_only_if_the_setting_names_them(
     token = login(registry)
     service, storage = registry.hosts
     asked = len(tokens.server.seen)
-    with pytest.raises(HubFault, match=f"token service is at another host.* host={service} "):
+    with pytest.raises(SourceError, match=f"token service is at another host.* host={service} "):
         Registries(f"http://{registry.address}", http).resolve(repository, "v1", token)
     assert len(tokens.server.seen) == asked
 
     hub = Registries(f"http://{registry.address} host={service}", http)
     commit = hub.resolve(repository, "v1", token)
     files = hub.list_tree(repository, commit, token)
-    with pytest.raises(HubFault, match=f"storage is at another host.* host={storage} "):
+    with pytest.raises(SourceError, match=f"storage is at another host.* host={storage} "):
         hub.prove(repository, commit, files, token)
-    with pytest.raises(TransportFault, match=f"adds host={storage} "):
+    with pytest.raises(TransportError, match=f"adds host={storage} "):
         http.stream(hub.file_url(repository, commit, files[0]), token=hub.signer(repository, token))
 
 
@@ -106,5 +106,5 @@ def test_another_user_can_neither_read_a_model_nor_claim_its_blobs(
     other = login(registry, "team-b")
     files = hub.list_tree(private, "v1", login(registry))
     assert reason_of(hub.resolve, private, "v1", other) is ResolutionReason.ACCESS_DENIED
-    with pytest.raises(HubFault, match="the repository lacks the blob of 'w'"):
+    with pytest.raises(SourceError, match="the repository lacks the blob of 'w'"):
         hub.prove(own, "v1", files, other)

@@ -17,15 +17,15 @@ import botocore.auth
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.sources.buckets import ACCESS_KEY
 from gpustack_delivery.decisions.authorization import HUB_CACHE
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS
 from gpustack_delivery.download.retries import RetryPauses
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.buckets.hub import Buckets
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.sources.buckets import ACCESS_KEY
 from spec_tests.waiting import eventually
 from tests import servers
 from tests.servers import DOMAIN, KEYS, REGION, S3Server, sums
@@ -56,7 +56,7 @@ def download(
 
 
 def refusal(http: Http, entry: str, repository: str, secret: Mapping[str, str] = KEYS) -> str:
-    with pytest.raises(HubFault) as caught:
+    with pytest.raises(SourceError) as caught:
         download(http, entry, repository, secret)
     return f"{caught.value.reason}: {caught.value}"
 

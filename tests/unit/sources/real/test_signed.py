@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.api_types.sources.registries import LOGIN
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
-from gpustack_delivery.errors import HubFault
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.signatures.policy import parse_policy
 from gpustack_delivery.sources.oci import Registries
-from gpustack_delivery.vocabulary.patterns import Patterns
-from gpustack_delivery.vocabulary.sources.registries import LOGIN
 from gpustack_delivery.worker.signatures import ListedRevision, SignatureCheck
 from tests.servers import KEYS, Registry, S3Server
 from tests.signing import Key, cosign, policy
@@ -73,11 +73,11 @@ def test_a_cosign_signature_counts_only_for_its_own_manifest(
     token = LOGIN.read(basic_registry.secret("team-a"), repository)
     assert signer_of(hub, repository, "v1", token, text) == "cosign"
     assert signer_of(hub, repository, "v1", token, policy(KEY.signer)) == "release"
-    with pytest.raises(HubFault, match="there is no"):
+    with pytest.raises(SourceError, match="there is no"):
         signer_of(hub, repository, "v2", token, text)
     copied = list(hub.signatures(repository, hub.resolve(repository, "v1", token), token))
     basic_registry.push("team-a/signed:v3", files | {"model.sig": copied[0]})
-    with pytest.raises(HubFault, match="of another artifact"):
+    with pytest.raises(SourceError, match="of another artifact"):
         signer_of(hub, repository, "v3", token, text)
 
 

@@ -19,7 +19,7 @@ from unittest import mock
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.host.linux import KernelDisk
 from gpustack_delivery.ports import FilesystemUsage
@@ -305,7 +305,7 @@ def test_a_damaged_tree_that_shares_a_file_spoils_no_import(
     assert run("import", cache, write_export(tmp_path / "first", first)) == 0
     directory = cache / "published" / hex_of(manifest_of(first).digest)
     DAMAGES[damage](directory / "tree/d/a")
-    monkeypatch.setattr(Trees, "report_damage", mock.Mock(side_effect=HostFault("failed")))
+    monkeypatch.setattr(Trees, "report_damage", mock.Mock(side_effect=HostError("failed")))
     assert run("import", cache, write_export(tmp_path / "second", second)) == 0
     assert read_files(cache / "published" / hex_of(manifest_of(second).digest) / "tree") == second
 

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault, HostFault
+from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.host import kernel
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.markers import encode_listing
@@ -51,7 +51,7 @@ def work_folder(model):
 
 def test_a_model_that_contains_the_lock_file_is_refused(tmp_path):
     """`pull` refuses a model with a file named like its own lock file, which it would delete."""
-    with pytest.raises(ConfigurationFault, match=f"--ignore {LOCK}"):
+    with pytest.raises(ConfigurationError, match=f"--ignore {LOCK}"):
         pull(Folder(tmp_path, {LOCK: b"1"}))
     assert not list(tmp_path.iterdir())
 
@@ -99,7 +99,7 @@ def test_another_pull_may_write_the_same_listing_first(model, monkeypatch):
 def test_a_wrong_copy_on_another_disk_never_gets_the_files_name(model, monkeypatch):
     monkeypatch.setattr(kernel, "rename_no_replace", Mock(side_effect=OSError(errno.EXDEV, "")))
     monkeypatch.setattr(shutil, "copyfile", lambda _, target: Path(target).write_bytes(b"wrong"))
-    with pytest.raises(HostFault, match=r"the copy of 'a' in .* is wrong"):
+    with pytest.raises(HostError, match=r"the copy of 'a' in .* is wrong"):
         pull(model)
     assert set(model.path.iterdir()) == {model.path / "d", work_folder(model)}
 

@@ -12,7 +12,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.store.layout import LAYOUT, hex_of
 from gpustack_delivery.store.media.reading import read_medium
 from tests.unit.node.harness import NodeHarness, read_files
@@ -136,7 +136,7 @@ def test_an_archive_needs_one_whole_block_after_its_last_member(tmp_path: Path, 
             return [name for name, _, _ in reader.members()]
 
     assert names_in(whole) == [listing.name]
-    with pytest.raises(ConfigurationFault, match="its end marker is missing"):
+    with pytest.raises(ConfigurationError, match="its end marker is missing"):
         names_in(whole[:-1])
 
 

@@ -8,14 +8,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
-from gpustack_delivery.ports import ListPage, ListSelection
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     MODEL_STORE_BINDINGS,
     NODES,
     Json,
     Resource,
 )
+from gpustack_delivery.errors import UnreachableError
+from gpustack_delivery.ports import ListPage, ListSelection
 from gpustack_delivery.waiting import wait_until
 from gpustack_delivery.worker.admission.lookups import Lookups
 from spec_tests.waiting import eventually
@@ -134,7 +134,7 @@ def test_concurrent_lookups_are_limited(pool: ThreadPoolExecutor, clock: Stepped
     short = pool.submit(get_node, 2)
     clock.settle(4)
     clock.advance(2)
-    with pytest.raises(Unreachable, match="too many concurrent"):
+    with pytest.raises(UnreachableError, match="too many concurrent"):
         short.result(20)
     clock.advance(4)
     assert first.result(20)["metadata"]["name"] == "node-a"
@@ -163,6 +163,6 @@ def test_thread_exhaustion_fails_one_lookup(
 
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", fail)
-        with pytest.raises(Unreachable):
+        with pytest.raises(UnreachableError):
             lookups.open(8).submit(lambda _: 1)
     assert lookups.open(8).submit(lambda _: 1)() == 1

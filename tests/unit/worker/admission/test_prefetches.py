@@ -10,16 +10,16 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.decisions.admission import Denial
-from gpustack_delivery.errors import Unreachable
-from gpustack_delivery.ports import ListPage, ListSelection
-from gpustack_delivery.vocabulary.consumers import INSTANCE_TYPES, MODEL_DEPLOYMENTS
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.consumers import INSTANCE_TYPES, MODEL_DEPLOYMENTS
+from gpustack_delivery.api_types.resources import (
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
     NODES,
     Json,
 )
+from gpustack_delivery.decisions.admission import Denial
+from gpustack_delivery.errors import UnreachableError
+from gpustack_delivery.ports import ListPage, ListSelection
 from gpustack_delivery.worker.admission.lookups import LookupGroup, Lookups
 from gpustack_delivery.worker.admission.prefetches import PrefetchAdmission
 from gpustack_delivery.worker.admission.reviews import REVIEW_VERSION, Review
@@ -132,8 +132,8 @@ def test_nodes_come_from_the_informer_once_synced(kube: EmulatedKube) -> None:
 
 def test_a_failed_lookup_is_an_error_not_a_denial(kube: EmulatedKube) -> None:
     """A failed list is not treated as an empty one."""
-    kube.failing["list modelartifacts"] = Unreachable("down")
-    with pytest.raises(Unreachable):
+    kube.failing["list modelartifacts"] = UnreachableError("down")
+    with pytest.raises(UnreachableError):
         denied_field(kube, prefetch_spec())
 
 
@@ -155,7 +155,7 @@ class Creator(threading.Thread):
         made = review(prefetch_spec(artifactRef={"name": self._name}), name=self._name)
         try:
             self.refused = field(self._admission.validate_prefetch(made, self._lookups))
-        except Unreachable as fault:
+        except UnreachableError as fault:
             self.refused = str(fault)
         if not self.refused:
             add_prefetch(self._kube, self._name, artifactRef={"name": self._name})

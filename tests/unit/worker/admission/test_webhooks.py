@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
-from gpustack_delivery.vocabulary.artifact import FINALIZER
-from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
-from gpustack_delivery.vocabulary.resources import PODS
+from gpustack_delivery.api_types.artifact import FINALIZER
+from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS
+from gpustack_delivery.api_types.resources import PODS
+from gpustack_delivery.errors import UnreachableError
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import SteppedClock
 from tests.unit.worker.admission.webhook_client import PLUGIN, WebhookClient
@@ -58,7 +58,7 @@ def test_an_artifact_stored_without_a_revision_can_be_labelled(client: WebhookCl
         ({"major": "1", "minor": "35"}, True),
         ({"major": "1", "minor": "30"}, False),
         (b"<html>", False),
-        (Unreachable("away"), False),
+        (UnreachableError("away"), False),
     ],
 )
 def test_an_image_source_needs_a_cluster_version_with_image_volumes(
@@ -117,7 +117,7 @@ def test_a_deletion_names_the_pods_that_still_mount(client: WebhookClient) -> No
     (warning,) = warnings_of_deletion(client)
     assert "pod-0, pod-1, pod-2, pod-3, pod-4 and 2 more" in warning
     assert "new Pods cannot mount qwen" in warning
-    client.kube.failing["list"] = Unreachable("down")
+    client.kube.failing["list"] = UnreachableError("down")
     assert warnings_of_deletion(client) == []
 
 
@@ -139,7 +139,7 @@ def test_a_deletion_names_the_consumers(client: WebhookClient) -> None:
 
 def test_a_failed_lookup_denies(client: WebhookClient) -> None:
     """If an API read fails, the review is denied with a 500, so that the client retries."""
-    client.kube.next_errors = [Unreachable("etcd is away", code=503)]
+    client.kube.next_errors = [UnreachableError("etcd is away", code=503)]
     response = client.review(
         "nodemodelstores/status", name="node-a", operation="UPDATE", user=PLUGIN, extra=BOUND
     )
@@ -189,7 +189,7 @@ VOLUME = {"csi": {"driver": "model.csi.gpustack.ai", "volumeAttributes": {"artif
 
 def test_a_pod_review_fails_during_an_api_outage(client: WebhookClient) -> None:
     """The outage is a retryable 500, not a missing artifact."""
-    client.kube.next_errors = [Unreachable("the API server does not answer")]
+    client.kube.next_errors = [UnreachableError("the API server does not answer")]
     pod = {"spec": {"volumes": [VOLUME]}}
     response = client.review("pods", path="/mutate", group="", namespace="a", new=pod)
     assert response["status"]["code"] == 500

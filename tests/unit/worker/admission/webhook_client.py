@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from gpustack_delivery.api_types.resources import GROUP, Json
 from gpustack_delivery.httpd import Headers, Request
-from gpustack_delivery.vocabulary.resources import GROUP, Json
 from gpustack_delivery.worker.admission.lookups import Lookups
 from gpustack_delivery.worker.admission.pods import WarmNodes
 from gpustack_delivery.worker.admission.prefetches import PrefetchAdmission

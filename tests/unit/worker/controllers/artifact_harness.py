@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gpustack_delivery.errors import HubFault, ResolutionReason
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, Json
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, Json
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.worker.controllers.artifact_sources import ArtifactSources
 from gpustack_delivery.worker.controllers.artifacts import Artifacts
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
@@ -26,7 +26,7 @@ DEPLOYMENT: Json = {
     "metadata": {"name": "chat", "namespace": "team"},
     "spec": {"model": {"artifactRef": {"name": "model"}}},
 }
-DENIED = HubFault(ResolutionReason.ACCESS_DENIED, "the hub answers HTTP 403")
+DENIED = SourceError(ResolutionReason.ACCESS_DENIED, "the hub answers HTTP 403")
 
 
 class ArtifactHarness(ControllerHarness):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, Json
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, Json
 from gpustack_delivery.worker.controllers.node_stores import NodeStores
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import ControllerHarness, add_driver, add_node

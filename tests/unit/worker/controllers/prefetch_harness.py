@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     MODEL_ARTIFACTS,
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,

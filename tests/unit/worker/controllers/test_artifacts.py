@@ -8,12 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.decisions import settings
-from gpustack_delivery.errors import Conflict, Forbidden
-from gpustack_delivery.vocabulary.artifact import FINALIZER
-from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
-from gpustack_delivery.vocabulary.manifest import Manifest
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.artifact import FINALIZER
+from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS
+from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.resources import (
     CONFIG_MAPS,
     EVENTS,
     MODEL_ARTIFACTS,
@@ -21,6 +19,8 @@ from gpustack_delivery.vocabulary.resources import (
     SECRETS,
     Json,
 )
+from gpustack_delivery.decisions import settings
+from gpustack_delivery.errors import ConflictError, ForbiddenError
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import secret_data
 from tests.unit.worker.controllers.artifact_harness import (
@@ -203,7 +203,7 @@ def test_a_failed_status_write_repeats_the_query(run: ArtifactHarness) -> None:
     def conflicting(resource: Any, body: Json, *, subresource: str = "") -> Json:
         if not refused and "resolved" in body.get("status", {}):
             refused.append(body)
-            raise Conflict("moved on", code=409)
+            raise ConflictError("moved on", code=409)
         return update(resource, body, subresource=subresource)
 
     run.kube.update = conflicting  # type: ignore[method-assign]
@@ -284,7 +284,7 @@ def test_a_tenant_cannot_put_off_a_revocation_by_hiding_its_secret(secrets_in, c
         run.kube.put(SECRETS, {"metadata": metadata, "data": secret_data({"token": "hf_old"})})
         run.settle()
         run.create({"huggingFace": HUB_SOURCE["huggingFace"] | {"secretRef": {"name": "hub"}}})
-        run.kube.failing["get secrets"] = Forbidden("forbidden", code=code)
+        run.kube.failing["get secrets"] = ForbiddenError("forbidden", code=code)
         seconds = 60 if secrets_in else DAY
         run.advance(seconds)
         assert run.condition_summary.startswith(f"{after} True/")

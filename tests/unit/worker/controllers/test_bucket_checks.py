@@ -9,12 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
-from gpustack_delivery.errors import Forbidden, NotFound
-from gpustack_delivery.net.http import HttpResponse
-from gpustack_delivery.net.rate_limits import RateLimits
-from gpustack_delivery.sources.buckets.hub import Buckets
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     EVENTS,
     MODEL_ARTIFACTS,
     ROLE_BINDINGS,
@@ -22,10 +17,15 @@ from gpustack_delivery.vocabulary.resources import (
     SECRETS,
     SERVICE_ACCOUNTS,
 )
-from gpustack_delivery.vocabulary.sources import roles
-from gpustack_delivery.vocabulary.sources.credentials import secret_data as read_data
-from gpustack_delivery.vocabulary.sources.purposes import SEND_TO
-from gpustack_delivery.vocabulary.wire import format_time
+from gpustack_delivery.api_types.sources import roles
+from gpustack_delivery.api_types.sources.credentials import secret_data as read_data
+from gpustack_delivery.api_types.sources.purposes import SEND_TO
+from gpustack_delivery.api_types.wire import format_time
+from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
+from gpustack_delivery.errors import ForbiddenError, NotFoundError
+from gpustack_delivery.net.http import HttpResponse
+from gpustack_delivery.net.rate_limits import RateLimits
+from gpustack_delivery.sources.buckets.hub import Buckets
 from tests.servers import sums
 from tests.signing import Key, policy
 from tests.unit.fakes import ManualClock, secret_data
@@ -428,11 +428,11 @@ def test_a_wrong_audience_is_not_blamed_on_the_roles_trust_policy(with_role, tex
     [
         (
             "create serviceaccounts",
-            Forbidden("the worker's login", code=401, reason="Unauthorized"),
+            ForbiddenError("the worker's login", code=401, reason="Unauthorized"),
         ),
-        ("create serviceaccounts", NotFound("a proxy's", code=404)),
-        ("get secrets", NotFound("a proxy's", code=404)),
-        ("list roles", Forbidden("an older chart", code=403, reason="Forbidden")),
+        ("create serviceaccounts", NotFoundError("a proxy's", code=404)),
+        ("get secrets", NotFoundError("a proxy's", code=404)),
+        ("list roles", ForbiddenError("an older chart", code=403, reason="Forbidden")),
     ],
 )
 def test_api_server_errors_count_as_an_outage_and_do_not_revoke(with_role, call, fault):

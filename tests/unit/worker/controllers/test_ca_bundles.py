@@ -6,13 +6,13 @@ import base64
 
 import pytest
 
-from gpustack_delivery.errors import Conflict
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     MUTATING_WEBHOOKS,
     VALIDATING_WEBHOOKS,
     Json,
     Resource,
 )
+from gpustack_delivery.errors import ConflictError
 from gpustack_delivery.worker.controllers.ca_bundles import (
     CaBundleWriter,
     inject_ca_into_webhooks,
@@ -108,11 +108,11 @@ def test_old_cas_are_dropped() -> None:
 def test_conflicts_are_retried() -> None:
     """The `caBundle` patch is retried after a conflict, but five in a row raise `Conflict`."""
     kube = EmulatedKube()
-    late = Conflict("moved on", code=409)
+    late = ConflictError("moved on", code=409)
     kube.put(VALIDATING_WEBHOOKS, configuration())
     kube.next_errors = [None, None, late]
     inject_ca_into_webhooks(kube, "gpustack", FIRST)
     assert bundles(kube, VALIDATING_WEBHOOKS) == [FIRST, FIRST]
     kube.next_errors = [late] * 5
-    with pytest.raises(Conflict):
+    with pytest.raises(ConflictError):
         inject_ca_into_webhooks(kube, "gpustack", SECOND)

@@ -7,13 +7,13 @@ from collections import Counter
 import pytest
 
 from emulator.certificates import Authority
+from gpustack_delivery.api_types.artifact import ArtifactStatus
+from gpustack_delivery.api_types.resources import CONFIG_MAPS, MODEL_ARTIFACTS, SECRETS
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions import settings
-from gpustack_delivery.errors import HubFault, ResolutionReason
+from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.net.rate_limits import RateLimits, leaving_a_reserve
-from gpustack_delivery.vocabulary.artifact import ArtifactStatus
-from gpustack_delivery.vocabulary.resources import CONFIG_MAPS, MODEL_ARTIFACTS, SECRETS
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import secret_data
 from tests.unit.worker.controllers.artifact_harness import DAY, HEALTHY, ArtifactHarness
@@ -24,7 +24,7 @@ from tests.unit.worker.harness import NAMESPACE, set_setting
 ENDPOINT = settings.HUGGING_FACE_ENDPOINT
 MIRROR = "https://mirror.example"
 UNAVAILABLE = ResolutionReason.SOURCE_UNAVAILABLE
-MISSING = HubFault(ResolutionReason.ACCESS_DENIED, "HTTP 404").because(Cause.INACCESSIBLE)
+MISSING = SourceError(ResolutionReason.ACCESS_DENIED, "HTTP 404").because(Cause.INACCESSIBLE)
 REFUSED = "True/Resolved True/RefusedAfterChange"
 
 
@@ -175,7 +175,7 @@ def test_artifacts_of_one_model_share_a_trial() -> None:
 
 def test_a_rate_limit_postpones_trials_and_blames_no_artifact() -> None:
     with ArtifactHarness(many([f"org/m{number}" for number in range(20)])) as harness:
-        limited = HubFault(UNAVAILABLE, "HTTP 429", pause_seconds=120).because(Cause.RATE_LIMIT)
+        limited = SourceError(UNAVAILABLE, "HTTP 429", pause_seconds=120).because(Cause.RATE_LIMIT)
         harness.hub.probe_fault = limited
         set_setting(harness.kube, ENDPOINT, MIRROR)
         harness.advance(10)
@@ -190,7 +190,9 @@ def test_a_rate_limit_postpones_trials_and_blames_no_artifact() -> None:
 @pytest.mark.parametrize("pause", [0, 3600])
 def test_a_mirror_that_answers_only_429_fails_its_trials(pause: float) -> None:
     with ArtifactHarness(many([f"org/m{number}" for number in range(20)])) as harness:
-        limited = HubFault(UNAVAILABLE, "HTTP 429", pause_seconds=pause).because(Cause.RATE_LIMIT)
+        limited = SourceError(UNAVAILABLE, "HTTP 429", pause_seconds=pause).because(
+            Cause.RATE_LIMIT
+        )
         harness.hub.probe_fault = limited
         set_setting(harness.kube, ENDPOINT, MIRROR)
         harness.settle()
@@ -217,7 +219,7 @@ def test_the_reserve_that_trials_leave_blames_no_artifact(monkeypatch) -> None:
 
         def probe(*_: object) -> None:
             if pause := limits.left(MIRROR, None):
-                raise HubFault(UNAVAILABLE, "", pause_seconds=pause).because(Cause.RATE_LIMIT)
+                raise SourceError(UNAVAILABLE, "", pause_seconds=pause).because(Cause.RATE_LIMIT)
 
         with leaving_a_reserve():
             for left in (100, 25):
@@ -259,7 +261,7 @@ def test_repetitions_do_not_use_up_the_requests_of_first_trials(monkeypatch) -> 
             try:
                 left.pop()
             except IndexError:
-                raise HubFault(UNAVAILABLE, "", pause_seconds=90).because(
+                raise SourceError(UNAVAILABLE, "", pause_seconds=90).because(
                     Cause.RATE_LIMIT
                 ) from None
             raise MISSING
@@ -280,7 +282,7 @@ def test_a_silent_server_does_not_cost_a_timeout_for_each_artifact(monkeypatch) 
         def time_out(repository: str, *_: object) -> None:
             asked.append(repository)
             harness.clock.advance(5)
-            raise HubFault(UNAVAILABLE, "a timeout", answered=False).in_public()
+            raise SourceError(UNAVAILABLE, "a timeout", answered=False).in_public()
 
         monkeypatch.setattr(harness.hub, "probe", time_out)
         set_setting(harness.kube, settings.HTTPS_PROXY, "http://proxy.example")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
-from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_ARTIFACTS, Json
+from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS
+from gpustack_delivery.api_types.resources import EVENTS, MODEL_ARTIFACTS, Json
 from gpustack_delivery.worker.controllers.consumers import Consumers
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import ControllerHarness

@@ -8,9 +8,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from gpustack_delivery.errors import ApiFault, Conflict, NotFound
-from gpustack_delivery.vocabulary.consumers import MODEL_DEPLOYMENTS
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS
+from gpustack_delivery.api_types.resources import (
     CSI_DRIVERS,
     DRIVER_NAME,
     MODEL_ARTIFACTS,
@@ -22,11 +21,12 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
     Resource,
 )
+from gpustack_delivery.errors import ConflictError, KubeError, NotFoundError
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.controllers import artifact_harness, node_store_harness, prefetch_harness
 
-REFUSALS = [NotFound("not there", code=404), Conflict("another object by now", code=409)]
+REFUSALS = [NotFoundError("not there", code=404), ConflictError("another object by now", code=409)]
 
 
 def pool() -> EmulatedKube:
@@ -97,7 +97,7 @@ WRITES = {
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES.keys())
 def test_a_write_to_a_deleted_object_is_no_failure(
     write: Write,
-    refusal: ApiFault,
+    refusal: KubeError,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -8,15 +8,15 @@ from contextlib import contextmanager
 
 import pytest
 
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
+from gpustack_delivery.api_types.sources import HubKind
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import Hub
 from gpustack_delivery.sources.hub_api import for_each
 from gpustack_delivery.sources.hub_timeouts import HUB_CALL_SECONDS, HubTimeouts
-from gpustack_delivery.vocabulary.manifest import ManifestEntry
-from gpustack_delivery.vocabulary.node_store import HubAccess
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS
-from gpustack_delivery.vocabulary.sources import HubKind
 from gpustack_delivery.worker.hubs import open_hub
 from spec_tests.waiting import eventually
 from tests.unit.fakes import ManualClock

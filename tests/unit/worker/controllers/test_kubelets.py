@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, NODES
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, NODES
+from gpustack_delivery.errors import UnreachableError
 from tests.unit.worker.controllers.node_store_harness import PATH, cluster, running, spec
 
 
@@ -24,7 +24,7 @@ def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
     with running(kube) as run:
         run.until(lambda: spec(kube))
         assert spec(kube)["kubelet"] == {"imageGCHighThresholdPercent": 70}
-        kube.raw[own] = Unreachable("an untrusted certificate")
+        kube.raw[own] = UnreachableError("an untrusted certificate")
         run.advance(1801)
         run.until(lambda: spec(kube)["kubelet"]["imageGCHighThresholdPercent"] == 85)
 
@@ -85,7 +85,7 @@ def test_thresholds_survive_a_restart_with_a_silent_kubelet() -> None:
     kube = cluster()
     with running(kube) as run:
         run.until(lambda: spec(kube))
-    kube.raw[PATH] = Unreachable("no route")
+    kube.raw[PATH] = UnreachableError("no route")
     applied = kube.count("apply")
     with running(kube) as run:
         run.until(lambda: kube.count("raw") >= 2)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from copy import deepcopy
 from dataclasses import replace
 
+from gpustack_delivery.api_types.node_store import ZONE_LABEL
+from gpustack_delivery.api_types.resources import EVENTS, NODE_MODEL_STORES, NODES
 from gpustack_delivery.decisions import settings
-from gpustack_delivery.vocabulary.node_store import ZONE_LABEL
-from gpustack_delivery.vocabulary.resources import EVENTS, NODE_MODEL_STORES, NODES
 from spec_tests.waiting import eventually
 from tests.unit import emulated_kube
 from tests.unit.emulated_kube import EmulatedKube

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from gpustack_delivery.vocabulary.resources import DRIVER_NAME, EVENTS, PODS
-from gpustack_delivery.vocabulary.wire import format_time
+from gpustack_delivery.api_types.resources import DRIVER_NAME, EVENTS, PODS
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.worker.controllers.pods_without_plugin import PodsWithoutPlugin
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import ControllerHarness, add_node, register

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from gpustack_delivery.vocabulary.resources import MODEL_STORES, NODES, Json
+from gpustack_delivery.api_types.resources import MODEL_STORES, NODES, Json
 from gpustack_delivery.worker.controllers.pools import Pools
 from gpustack_delivery.worker.informers import Informers
 from spec_tests.waiting import eventually

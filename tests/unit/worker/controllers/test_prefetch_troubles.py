@@ -6,10 +6,10 @@ import itertools
 
 import pytest
 
-from gpustack_delivery.errors import Forbidden, Invalid, Unreachable
-from gpustack_delivery.vocabulary.node_store import NOTHING_MOUNTS
-from gpustack_delivery.vocabulary.resources import MODEL_PREFETCHES, NODE_MODEL_STORES, NODES, PODS
-from gpustack_delivery.vocabulary.wire import format_time
+from gpustack_delivery.api_types.node_store import NOTHING_MOUNTS
+from gpustack_delivery.api_types.resources import MODEL_PREFETCHES, NODE_MODEL_STORES, NODES, PODS
+from gpustack_delivery.api_types.wire import format_time
+from gpustack_delivery.errors import ForbiddenError, InvalidError, UnreachableError
 from tests.unit.decisions.builders import DIGEST
 from tests.unit.worker.controllers.prefetch_harness import (
     add_prefetch,
@@ -127,7 +127,8 @@ def test_an_invalid_configuration_stops_only_downloads(has_copy):
 
 
 @pytest.mark.parametrize(
-    ("kind", "code"), [(Invalid, 422), (Invalid, 400), (Forbidden, 403), (Unreachable, 500)]
+    ("kind", "code"),
+    [(InvalidError, 422), (InvalidError, 400), (ForbiddenError, 403), (UnreachableError, 500)],
 )
 def test_a_refused_warm_up_pod_is_quoted_and_no_node_counts_as_downloading(kind, code):
     kube = cluster(*(f"node-{number:02}" for number in range(20)))
@@ -154,7 +155,7 @@ def test_refused_nodes_starve_no_other_and_cause_no_busy_loop(monkeypatch):
 
     def refuse_some(resource, body, *args, **kwargs):
         if resource is PODS and node_of(body) != "node-8":
-            raise Invalid("refused", code=422, detail=f"request {next(numbers)}")
+            raise InvalidError("refused", code=422, detail=f"request {next(numbers)}")
         return create(resource, body, *args, **kwargs)
 
     monkeypatch.setattr(kube, "create", refuse_some)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from gpustack_delivery.errors import Forbidden
-from gpustack_delivery.vocabulary.artifact import FINALIZER
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.artifact import FINALIZER
+from gpustack_delivery.api_types.resources import (
     EVENTS,
     MODEL_ARTIFACTS,
     MODEL_PREFETCHES,
@@ -12,6 +11,7 @@ from gpustack_delivery.vocabulary.resources import (
     NODES,
     PODS,
 )
+from gpustack_delivery.errors import ForbiddenError
 from tests.unit.decisions.builders import DIGEST
 from tests.unit.worker.controllers.prefetch_harness import (
     add,
@@ -88,7 +88,7 @@ def test_a_pod_missing_from_the_cache_is_not_duplicated() -> None:
 def test_a_rejected_pod_is_an_event_and_the_plan_continues() -> None:
     """After a quota error the status is still written, and the Pod is retried."""
     kube = cluster("node-a")
-    kube.failing["create pods"] = Forbidden("exceeded quota", code=403)
+    kube.failing["create pods"] = ForbiddenError("exceeded quota", code=403)
     with running(kube) as run:
         add_prefetch(kube)
         run.until(lambda: kube.all(EVENTS))
@@ -134,7 +134,7 @@ def test_a_prefetch_of_a_claim_uses_no_budget_and_is_not_requeued() -> None:
 def test_rejected_pods_of_many_targets_wait_thirty_seconds() -> None:
     """Refused warm-up Pods are not retried early, even with more nodes than fit one batch."""
     kube = cluster(*(f"node-{number}" for number in range(9)))
-    kube.failing["create pods"] = Forbidden("exceeded quota", code=403)
+    kube.failing["create pods"] = ForbiddenError("exceeded quota", code=403)
     add_prefetch(kube)
     with running(kube) as run:
         run.advance(5)

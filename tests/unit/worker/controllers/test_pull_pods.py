@@ -8,9 +8,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL, PULL_POD_LABEL
-from gpustack_delivery.errors import Forbidden, Unreachable
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     DRIVER_NAME,
     EVENTS,
     MODEL_ARTIFACTS,
@@ -18,6 +16,8 @@ from gpustack_delivery.vocabulary.resources import (
     PODS,
     Json,
 )
+from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL, PULL_POD_LABEL
+from gpustack_delivery.errors import ForbiddenError, UnreachableError
 from gpustack_delivery.worker.controllers.pull_pods import PullPods
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import ControllerHarness
@@ -166,9 +166,9 @@ def test_a_failure_is_reported_on_the_waiting_pod(
 
 
 def test_an_outage_is_retried_and_a_refusal_is_not(run: ControllerHarness) -> None:
-    run.kube.failing["create pods"] = Unreachable("down")
+    run.kube.failing["create pods"] = UnreachableError("down")
     put_pod(run)
-    run.kube.failing["create pods"] = Forbidden("403", detail="exceeded quota")
+    run.kube.failing["create pods"] = ForbiddenError("403", detail="exceeded quota")
     run.advance(600)
     run.kube.failing.clear()
     put_pod(run, status={"hostIP": "10.0.0.1"})

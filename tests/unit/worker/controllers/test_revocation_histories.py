@@ -15,12 +15,12 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, SECRETS, SERVICE_ACCOUNTS
+from gpustack_delivery.api_types.sources import HubKind, roles
+from gpustack_delivery.api_types.sources.expiry import EXPIRY_KEY
+from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions.settings import ENDPOINTS, OCI_REGISTRIES, S3_ENDPOINTS
-from gpustack_delivery.errors import Forbidden
-from gpustack_delivery.vocabulary.resources import MODEL_ARTIFACTS, SECRETS, SERVICE_ACCOUNTS
-from gpustack_delivery.vocabulary.sources import HubKind, roles
-from gpustack_delivery.vocabulary.sources.expiry import EXPIRY_KEY
-from gpustack_delivery.vocabulary.wire import format_time
+from gpustack_delivery.errors import ForbiddenError
 from gpustack_delivery.worker.hubs import open_hub
 from tests.servers import sums
 from tests.unit.emulated_kube import EmulatedKube
@@ -268,7 +268,7 @@ def test_an_outage_revokes_nothing_before_a_role_is_recorded(web, trouble):
         del body["status"]["acceptedRole"]
         history.kube.put(MODEL_ARTIFACTS, body)
         if trouble == "Roles cannot be listed":
-            history.kube.failing["list roles"] = Forbidden("no", code=403, reason="Forbidden")
+            history.kube.failing["list roles"] = ForbiddenError("no", code=403, reason="Forbidden")
         else:
             history.down["sts"] = (503, {}, "")
         history.restart()

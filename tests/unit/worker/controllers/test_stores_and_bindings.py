@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
-from gpustack_delivery.vocabulary.resources import (
+from gpustack_delivery.api_types.resources import (
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
     MODEL_STORES,
@@ -14,6 +13,7 @@ from gpustack_delivery.vocabulary.resources import (
     Json,
     Resource,
 )
+from gpustack_delivery.errors import UnreachableError
 from tests.unit.decisions.builders import OTHER, SIZE
 from tests.unit.emulated_kube import gone
 from tests.unit.worker.controllers.prefetch_harness import (
@@ -124,7 +124,7 @@ def test_a_status_recovers_from_a_stale_cache(resource: Resource) -> None:
     with running(kube) as run:
         run.advance(60)
         before = counts()
-        kube.failing[f"watch {resource.plural}"] = Unreachable("down")
+        kube.failing[f"watch {resource.plural}"] = UnreachableError("down")
         kube.break_watches()
         run.advance(60)
         add_report(kube, "node-b", model_entry())

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from gpustack_delivery.api_types.resources import EVENTS, MODEL_ARTIFACTS, SECRETS
 from gpustack_delivery.kube.objects import list_all
-from gpustack_delivery.vocabulary.resources import EVENTS, MODEL_ARTIFACTS, SECRETS
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import secret_data
 from tests.unit.worker.controllers.artifact_harness import DAY, DENIED, ArtifactHarness

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from gpustack_delivery.errors import ApiFault
+from gpustack_delivery.errors import KubeError
 from gpustack_delivery.ports import ForwardedRequest
 
 
@@ -37,7 +37,7 @@ class Reply:
 class FakeForwarder:
     """A `ports.ApiForwarder` that records each request, and returns or raises `reply`."""
 
-    def __init__(self, reply: Reply | ApiFault, *, max_timeout_seconds: float = 30.0) -> None:
+    def __init__(self, reply: Reply | KubeError, *, max_timeout_seconds: float = 30.0) -> None:
         self.reply = reply
         self.requests: list[ForwardedRequest] = []
         self._max_timeout_seconds = max_timeout_seconds
@@ -46,6 +46,6 @@ class FakeForwarder:
         """Check the timeout, record the request, and return or raise `reply`."""
         assert timeout_seconds <= self._max_timeout_seconds
         self.requests.append(request)
-        if isinstance(self.reply, ApiFault):
+        if isinstance(self.reply, KubeError):
             raise self.reply
         return self.reply

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.worker.public_api.access import AccessReviewer, RequestedAccess
 from gpustack_delivery.worker.public_api.front_proxy import AuthenticatedUser
 from gpustack_delivery.worker.public_api.statuses import StatusError
@@ -46,10 +46,10 @@ def test_the_review_has_the_callers_identity() -> None:
         (Reply(201, {"status": {"allowed": True, "denied": True}}), 403),
         (Reply(201, {}), 403),
         (Reply(403, {"status": {"allowed": True}}), 500),
-        (Unreachable("down"), 500),
+        (UnreachableError("down"), 500),
     ],
 )
-def test_authorization_fails_closed(reply: Reply | Unreachable, code: int) -> None:
+def test_authorization_fails_closed(reply: Reply | UnreachableError, code: int) -> None:
     """A review that does not allow the request gives 403, and a review that fails gives 500."""
     with pytest.raises(StatusError) as refused:
         AccessReviewer(FakeForwarder(reply)).authorize(CALLER, ACTION)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import ConfigurationFault
+from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.httpd import Headers, Request
 from gpustack_delivery.worker.public_api.front_proxy import AuthenticatedUser, FrontProxy
 from gpustack_delivery.worker.public_api.statuses import StatusError
@@ -77,5 +77,5 @@ def test_without_allowed_names_any_certificate_of_the_ca_is_accepted() -> None:
 )
 def test_a_missing_front_proxy_is_a_configuration_fault(changes: dict[str, str]) -> None:
     """An unusable ConfigMap never disables authentication."""
-    with pytest.raises(ConfigurationFault):
+    with pytest.raises(ConfigurationError):
         FrontProxy.from_wire(config_map(**changes))

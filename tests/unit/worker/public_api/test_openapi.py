@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.errors import Unreachable
+from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.httpd import Headers, Request
-from gpustack_delivery.vocabulary.resources import Json
 from gpustack_delivery.worker.public_api.documents import documents
 from gpustack_delivery.worker.public_api.openapi import STORED_PATH, OpenApi
 from gpustack_delivery.worker.public_api.statuses import StatusError
@@ -239,8 +239,10 @@ def test_the_index_leads_to_documents_by_their_hash() -> None:
     assert get(api, "/openapi/v2")[2]["swagger"] == "2.0"
 
 
-@pytest.mark.parametrize("failure", [Unreachable("down"), Reply(403, {}), Reply(200, [])])
-def test_documents_are_unavailable_only_until_the_first_fetch(failure: Reply | Unreachable) -> None:
+@pytest.mark.parametrize("failure", [UnreachableError("down"), Reply(403, {}), Reply(200, [])])
+def test_documents_are_unavailable_only_until_the_first_fetch(
+    failure: Reply | UnreachableError,
+) -> None:
     forwarder = FakeForwarder(failure, max_timeout_seconds=5)
     api = loaded(forwarder)
     with pytest.raises(StatusError) as refused:

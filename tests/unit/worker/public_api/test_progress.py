@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from emulator.idle import wait_until_idle
-from gpustack_delivery.errors import HostFault
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS, Json
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.httpd.certificates import self_signed, server_context
-from gpustack_delivery.vocabulary.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.worker.plugin_port import MAX_BYTES, PluginPort
 from gpustack_delivery.worker.public_api.progress import LIVE_NODES, ProgressApi
 from gpustack_delivery.worker.public_api.statuses import StatusError
@@ -41,7 +41,7 @@ class FakePlugins:
         self.gate.set()
 
     def read(self, address: str, port: int, *, timeout_seconds: float) -> bytes:
-        """Return the canned download progress for a plugin's address, or raise `HostFault`."""
+        """Return the canned download progress for a plugin's address, or raise `HostError`."""
         assert port == 32444
         assert timeout_seconds == 2.0
         with self._lock:
@@ -51,7 +51,7 @@ class FakePlugins:
         try:
             self.gate.wait()
             if address not in self._responses:
-                raise HostFault("the plugin does not answer")
+                raise HostError("the plugin does not answer")
             response = self._responses[address]
             if isinstance(response, bytes):
                 return response
@@ -201,7 +201,7 @@ def test_plugin_errors_raise_host_fault(kind: str) -> None:
     if kind == "absent":
         server.stop()
     try:
-        with pytest.raises(HostFault):
+        with pytest.raises(HostError):
             PluginPort().read("127.0.0.1", port, timeout_seconds=0.3)
     finally:
         server.stop()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from gpustack_delivery.api_types.resources import SECRETS, Json
 from gpustack_delivery.decisions import settings
-from gpustack_delivery.vocabulary.resources import SECRETS, Json
 from gpustack_delivery.worker.public_api.settings_store import Edit, SettingsStore
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import secret_data

@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
 
-from gpustack_delivery.errors import ApiFault, ReadTimeout, Unreachable
+from gpustack_delivery.errors import KubeError, ReadTimeoutError, UnreachableError
 from gpustack_delivery.httpd import Headers, Request
 from gpustack_delivery.ports import ForwardedRequest
 from gpustack_delivery.worker.public_api.models import ModelsApi
@@ -31,7 +31,7 @@ def event(kind: str, name: str, version: str) -> bytes:
 class WatchReply(Reply):
     """An upstream watch that sends some lines, then ends or raises `then`."""
 
-    def __init__(self, *lines: bytes, then: ApiFault | None = None, status: int = 200) -> None:
+    def __init__(self, *lines: bytes, then: KubeError | None = None, status: int = 200) -> None:
         super().__init__(status, {})
         self.closed = False
         self.before_the_end: Callable[[], None] = lambda: None
@@ -82,7 +82,7 @@ def received(events: PublicWatchBody) -> list[str]:
 
 def timing_out(*lines: bytes) -> WatchReply:
     """Return a watch that times out after these lines."""
-    return WatchReply(*lines, then=ReadTimeout("silent"))
+    return WatchReply(*lines, then=ReadTimeoutError("silent"))
 
 
 def test_a_watch_resumes_from_the_newest_version() -> None:
@@ -135,7 +135,7 @@ def test_a_watch_ends_at_its_timeout(requested: str, seconds: int) -> None:
     "answer",
     [
         WatchReply(),
-        WatchReply(then=Unreachable("broke")),
+        WatchReply(then=UnreachableError("broke")),
         WatchReply(status=403),
         WatchReply(status=503),
     ],

@@ -11,11 +11,11 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from gpustack_delivery.api_types.resources import ROLES, SECRETS, SERVICE_ACCOUNTS
+from gpustack_delivery.api_types.sources import HubKind, roles
+from gpustack_delivery.api_types.sources.credentials import secret_data
+from gpustack_delivery.api_types.sources.purposes import SEND_TO
 from gpustack_delivery.decisions.settings import ENDPOINTS
-from gpustack_delivery.vocabulary.resources import ROLES, SECRETS, SERVICE_ACCOUNTS
-from gpustack_delivery.vocabulary.sources import HubKind, roles
-from gpustack_delivery.vocabulary.sources.credentials import secret_data
-from gpustack_delivery.vocabulary.sources.purposes import SEND_TO
 from tests.cluster.releases import released
 from tests.repository.tree import ROOT
 from tests.unit.worker.controllers.artifact_harness import DAY, HEALTHY, ArtifactHarness
@@ -266,8 +266,8 @@ def test_the_manuals_options_get_a_token(web, cloud, word, audience):
 _IN_RELEASE_0_5 = """
 import json, sys
 import responses
-from gpustack_delivery.vocabulary.resources import SECRETS, SERVICE_ACCOUNTS
-from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
+from gpustack_delivery.api_types.resources import SECRETS, SERVICE_ACCOUNTS
+from gpustack_delivery.api_types.settings import S3_ENDPOINTS
 from tests.unit.worker.controllers.test_bucket_checks import *
 secrets, entry = json.load(sys.stdin)
 with responses.RequestsMock() as web, ArtifactHarness(hub=Bucket()) as run:

@@ -7,11 +7,11 @@ from contextlib import closing
 
 import pytest
 
+from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources.roles import RoleRequest
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.vocabulary.sources import HubKind
-from gpustack_delivery.vocabulary.sources.roles import RoleRequest
 from gpustack_delivery.worker.token_services import token_service
 from tests.unit.origin import Origin
 from tests.unit.worker.token_services.record import (
