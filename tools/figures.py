@@ -51,14 +51,54 @@ _HEADINGS: Final = {
     "loopback": "On loopback",
     "pods": "Pods and cache hits",
 }
+_TITLES: Final = {
+    "xet, 4 shards": "A few shards",
+    "xet, 14 shards": "Many shards",
+    "xet, one file": "One file",
+    "xet, slow disk": "A slow disk",
+    "far shards": "Several shards",
+    "far file": "One file",
+    "far wide": "Many slow connections",
+    "far disk": "A disk that syncs slowly",
+    "trickle": "Beside a very slow download",
+    "bucket": "An S3 bucket",
+    "large nodes, hub": "More streams from the source",
+    "large nodes, line": "More streams between peers",
+    "large nodes, one file": "One file between peers",
+    "large nodes, GIL": "Python's global interpreter lock",
+    "fleet": "Nodes that start together",
+    "fleet shapes": "Other models and fleets",
+    "shared hub": "A source that limits its rate",
+    "uneven": "Uneven nodes and zones",
+    "network faults": "One broken link",
+    "many nodes": "Hundreds of nodes",
+    "slow node": "One slow node",
+    "cloud fleets": "Fleets as in a cloud",
+    "lookups": "Finding peers",
+    "one file of 2 GiB, http": "One file over HTTP",
+    "one file of 1 GiB, https": "One file over HTTPS",
+    "30 shards of 64 MiB, http": "Many shards",
+    "5000 files of 4 KiB, http": "Many small files",
+    "memory": "Memory by the model's size",
+    "memory by shape": "Memory by the number of files",
+    "resume": "Resuming after a kill",
+    "hash": "Hashing",
+    "first read": "Delivery and a first read",
+    "revision": "A second revision",
+    "start": "The plugin's start",
+    "pods": "Starting Pods",
+    "early pull": "Pulling the image early",
+    "hits": "Mounting cached models",
+}
+"""What each measurement is about. Its name follows in the table, for `make bench`."""
 _INTRODUCTION: Final = """# Benchmark results
 
 <!-- Made by `make docs` from docs/performance.json; an edit here is lost. -->
 
 These are all [stored results](../performance.json), each with the limit that applied at its commit.
-[Benchmarks](../benchmarks.md) has a summary, the scenarios and the method. Where a row names two
-things, the ratio is the first divided by the second, and the limit applies to that ratio. It is the
-median of the rounds' ratios, so it may differ from the quotient of the two columns."""
+[Benchmarks](../benchmarks.md) has a summary, the scenarios and the method. The ratio is ours divided by
+theirs, and if a row has one, the limit applies to it. It is the median of the rounds' ratios, so it
+may differ from the quotient of the two columns."""
 _BLOCK: Final = re.compile(r"(<!-- figures: ([a-z ]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _ABSENT: Final = "no result is stored"
 
@@ -196,11 +236,11 @@ def _table(names: Sequence[str], measurements: Json) -> Iterator[str]:
     absent = {"rows": [], "notRun": [_ABSENT]}
     chosen = {name: measurements.get(name, absent) for name in names}
     if any(each["rows"] for each in chosen.values()):
-        yield "| measurement | row | ours | theirs | ratio | limit | rounds |"
-        yield "| --- | --- | --: | --: | --: | --: | --: |"
+        yield "| scenario | measured | ours | compared with | theirs | ratio | limit | rounds |"
+        yield "| --- | --- | --: | --- | --: | --: | --: | --: |"
     omitted: dict[str, list[str]] = {}
     for name, measurement in chosen.items():
-        first_cell = f"`{name}`"
+        first_cell = f"{_TITLES[name]} (`{name}`)"
         for row in measurement["rows"]:
             yield _line(first_cell, *_cells(name, row))
             first_cell = ""
@@ -212,8 +252,7 @@ def _table(names: Sequence[str], measurements: Json) -> Iterator[str]:
 
 def _cells(measurement: str, row: Json) -> tuple[str, ...]:
     name = row["row"].removeprefix(f"{measurement}: ")
-    if row["peer"]:
-        name += f" / {row['peer']}"
+    peer = row["peer"].replace("huggingface_hub.snapshot_download", "huggingface_hub without Xet")
     ours = _quantity(row["ours"], row["unit"])
     theirs = _quantity(row["theirs"], row["unit"])
     ratio = ""
@@ -224,7 +263,7 @@ def _cells(measurement: str, row: Json) -> tuple[str, ...]:
         limit = f"{row['atMost']:g}"
     elif row["atLeast"] is not None:
         limit = f"at least {row['atLeast']:g}"
-    return name, ours, theirs, ratio, _marked(limit, met=row["ok"]), str(row["rounds"])
+    return name, ours, peer, theirs, ratio, _marked(limit, met=row["ok"]), str(row["rounds"])
 
 
 def _scale(report: Json) -> Iterator[str]:

@@ -35,7 +35,7 @@ spec:
         {{- include "gpustack-delivery.textMap" . | trim | nindent 8 }}
         {{- end }}
       annotations:
-        {{- /* Otherwise the Cluster Autoscaler keeps the node for the emptyDir. Its evictions still obey the budget below. */}}
+        {{- /* The Cluster Autoscaler may remove the node, whatever volumes a sidecar adds. Its evictions still obey the budget below. */}}
         {{- $annotations := dict "cluster-autoscaler.kubernetes.io/safe-to-evict" "true" }}
         {{- include "gpustack-delivery.annotations" (list $annotations .Values.worker.podAnnotations) | trim | nindent 8 }}
     spec:

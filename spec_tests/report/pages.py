@@ -70,7 +70,10 @@ def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> 
 
 def _legend(reports: Sequence[submitted.SubmittedReport]) -> str:
     """Return the paragraph that says where a page's verdicts come from."""
-    stored = [f"[{report.name}](../{report.page}) ({report.suite})" for report in reports]
+    by_suite: dict[str, list[str]] = {}
+    for report in reports:
+        by_suite.setdefault(report.suite, []).append(f"[{report.name}](../{report.page})")
+    stored = [f"{'; '.join(links)}, judged by {suite}" for suite, links in by_suite.items()]
     sentences = [
         "Each rule shows its [verdict](../conformance-reports.md#verdicts) for our implementation "
         "on the target `in-process`."

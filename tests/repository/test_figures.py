@@ -128,7 +128,8 @@ def test_the_results_show_their_commit_a_missed_limit_and_what_was_not_measured(
     lines = page.partition("## In fleets\n\n")[2].splitlines()
     assert lines[0] == "Measured with version 1.0.0+gabcdef0 on a machine."
     assert lines[4:7] == [
-        r"| `fleet` | 1 GiB / a \| b | 9.10 s | 10 s | 0.91 | **0.8, missed** | 1 |",
+        "| Nodes that start together (`fleet`) | 1 GiB | 9.10 s "
+        r"| a \| b | 10 s | 0.91 | **0.8, missed** | 1 |",
         "",
         "Not measured for `fleet`: not installed: s5cmd.",
     ]
