@@ -36,7 +36,7 @@ SLOW: Final = (
     "tests/unit/cli/test_pull.py",
     "tests/unit/cli/test_verify.py",
     "tests/unit/cli/test_wait.py",
-    "tests/unit/decisions/line/test_choice.py",
+    "tests/unit/decisions/chain/test_choice.py",
     "tests/unit/decisions/node/test_waiting.py",
     "tests/unit/demo/test_demo.py",
     "tests/unit/download/test_limits.py",

@@ -4,11 +4,11 @@ Such a peer announces a little more of every file in flight, ten times a second.
 each announcement passes the bytes on soonest, but that is wrong in two cases:
 
 - With many files, the requests would occupy the interpreter. Those for a few new bytes, called
-  *top-ups*, are therefore rationed, and the files take turns. The first follower of a line
+  *top-ups*, are therefore rationed, and the files take turns. The first downstream peer of a chain
   lags by half a round of turns. Later ones lag less, because they get fewer announcements.
-- With few files, one connection may be slower than the peer's download. A follower that has fallen
+- With few files, one connection may be slower than the peer's download. A node that has fallen
   behind therefore reads ahead. Otherwise it does not, because bytes that are read ahead cannot be
-  passed on yet, which would add a delay at every node of a line.
+  passed on yet, which would add a delay at every node of a chain.
 
 Nothing here locks or waits. The caller holds the scheduler's lock.
 """
@@ -31,7 +31,7 @@ _OVERDUE_SECONDS: Final = 1.5
 _BEHIND_SECONDS: Final = 1.0
 _LONGEST_BURST_SECONDS: Final = 6.0
 CATCH_UP_SECONDS: Final = 0.25
-"""The length of a request while a follower is behind, and so the delay that reading ahead adds."""
+"""The length of a request while a node is behind, and so the delay that reading ahead adds."""
 
 
 @dataclass(slots=True)

@@ -49,7 +49,7 @@ class RetryPauses:
             self._report(why, due, failure.detail)
         elif request.stalled and not request.answered:
             why = f"waiting longer for an answer after {failure}"
-            self._report(why, due + 2 * request.wanted.patience_seconds, failure.detail)
+            self._report(why, due + 2 * request.wanted.timeout_seconds, failure.detail)
         return due
 
     def _report(self, why: str, until: float, detail: str) -> None:

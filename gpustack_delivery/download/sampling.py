@@ -32,7 +32,7 @@ from gpustack_delivery.store.ingest import Ingest
 
 _LIMIT_BYTES: Final = 1 << 20
 """The largest file that is sampled from a hub that ignores ranges, and sends it from its start."""
-_IMPATIENT_SECONDS: Final = 4.0
+_SECONDS_BESIDE_PEERS: Final = 4.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +71,8 @@ class Sampler:
                 failures += 1
                 pause = max(failures, failure.retry_after_seconds)
                 waited += pause
-                impatient = waited > _IMPATIENT_SECONDS and self.has_peers()
-                if failures > self.origin.retries or impatient:
+                prefers_peers = waited > _SECONDS_BESIDE_PEERS and self.has_peers()
+                if failures > self.origin.retries or prefers_peers:
                     raise failure.final() from None
                 self.cancellation.sleep(self.clock, pause)
 

@@ -24,7 +24,7 @@ class Wanted:
 
     Args:
         failures: how often in a row this range has failed at this source.
-        patience_seconds: how long the scheduler waits for the response headers.
+        timeout_seconds: how long the scheduler waits for the response headers.
         open_request: lets another thread abort the request.
     """
 
@@ -32,7 +32,7 @@ class Wanted:
     start: int
     end: int
     failures: int = 0
-    patience_seconds: float = SILENCE_SECONDS
+    timeout_seconds: float = SILENCE_SECONDS
     open_request: OpenRequest = field(default_factory=OpenRequest)
 
 

@@ -1,8 +1,9 @@
 """Peer sync: a node serves its models to other nodes, and downloads from them.
 
 A node that has published a tree is *ready*. Nodes that download the same tree at the same time form
-a *line*, in which each reads from the one before it. Only the first, the *head*, reads from ready
-nodes or from the hub. `decisions.line` has the rules for this, and this package does the I/O.
+a *chain*, in which each reads from the one before it. Only the first, the chain's *root*, reads
+from ready nodes or from the hub. `decisions.chain` has the rules for this, and this package does
+the I/O.
 
 Peers are not trusted with content. A listing must hash to the requested digest, and every file must
 hash to its digest in that listing.

@@ -31,7 +31,7 @@ import msgspec
 from gpustack_delivery.api_types.node_store import ZONE_LABEL, ModelEntry, ModelState
 from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPod
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS, Json
-from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS, Cooldowns
+from gpustack_delivery.decisions.chain.slow_sources import FAILED_COOLDOWN_SECONDS, Cooldowns
 from gpustack_delivery.errors import AttemptError, FailureReason, ForbiddenError, KubeError
 from gpustack_delivery.kube.objects import list_pages
 from gpustack_delivery.net.open_requests import current_request
@@ -99,7 +99,7 @@ class _Fleet:
             ready = tuple(node for node in self.trees[digest].nodes if node in urls)
         downloading = self._downloading.get(digest, {})
         serving = {node: size for node, size in downloading.items() if node in urls}
-        # An older plugin would not take its place in a line that is sorted by zones.
+        # An older plugin would not take its place in a chain that is sorted by zones.
         if not self._zone_aware.issuperset(serving):
             return Roster(urls, ready, serving)
         return Roster(urls, ready, serving, self._zones)

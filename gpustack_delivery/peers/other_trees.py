@@ -8,7 +8,7 @@ Only a node that reads from the hub does this. The nodes that follow it get the 
    hub must send a random range of the file to the artifact's credential, and the peer's file must
    have the same bytes there.
 3. `sources` offers the proved files to the transfer, which verifies them like any others. The hub
-   is asked for such a file only if no usable peer is left for it, or during a trial.
+   is asked for such a file only if no usable peer is left for it, or during a speed probe.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from itertools import islice
 from typing import Final
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.decisions.line.slow_sources import Cooldowns
-from gpustack_delivery.decisions.line.state import READY_SOURCES
+from gpustack_delivery.decisions.chain.slow_sources import Cooldowns
+from gpustack_delivery.decisions.chain.state import READY_SOURCES
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.reuse import SAMPLE_BYTES, AccessProofs, Sample
 from gpustack_delivery.errors import AttemptError

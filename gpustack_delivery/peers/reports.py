@@ -2,7 +2,7 @@
 
 A node that has died responds to nothing, and the request for its progress takes five seconds to
 time out. A node that merely lacks CPU can be late by seconds too, so nobody can be blamed sooner.
-But the whole line stands still while its follower waits.
+But the whole chain stands still while its downstream peer waits.
 
 A node that has reported before therefore gets only one second more than it was asked to wait. After
 that it is *silent*: the rules see its previous report, marked as such, and can read from another

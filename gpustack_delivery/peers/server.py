@@ -7,8 +7,9 @@
     GET /peer/v1/nodes/{hex}                  the plugins, and which of them have the tree
 
 The first two routes are the contract's, and the others are extensions. The `partial` routes also
-serve a published tree, so a follower can continue after the download has ended. HEAD is accepted
-too. Unless authentication is turned off, every request is authenticated before it is routed.
+serve a published tree, so a downstream peer can continue after the download has ended. HEAD is
+accepted too. A poll for progress that has `PROGRESS_HEADER` waits for news. Unless authentication
+is turned off, every request is authenticated before it is routed.
 
 A file's path is decoded once and must match an entry of the listing exactly, which rules out path
 traversal. A published file is then opened one component at a time, without following symlinks.

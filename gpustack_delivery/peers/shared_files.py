@@ -1,10 +1,10 @@
-"""Maps the shares of `decisions.line.shares` to the files of one download."""
+"""Maps the shares of `decisions.chain.shares` to the files of one download."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from gpustack_delivery.decisions.line.shares import SHARES, Lease, may_fetch, split
+from gpustack_delivery.decisions.chain.shares import SHARES, Lease, may_fetch, split
 from gpustack_delivery.store.ingest import Ingest
 
 

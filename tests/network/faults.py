@@ -37,7 +37,7 @@ class Scope(StrEnum):
     """Which nodes of a fleet have the failing link."""
 
     FIRST = "first"
-    """The node that the others depend on: a ready node, or else the head."""
+    """The node that the others depend on: a ready node, or else the root."""
     HALF = "half"
     ALL = "all"
 
@@ -53,25 +53,25 @@ class Outcome:
         affected_on_time: whether the nodes whose link fails are within that limit too.
         one_copy: the scopes in which the hub sends about one copy to all nodes whose link works,
             or to the whole fleet if the scope is `ALL`.
-        detours: the part of those nodes that may get copies of their own, because they were next
+        fallbacks: the part of those nodes that may get copies of their own, because they were next
             to the fault.
     """
 
     lasts_seconds: float
     affected_on_time: bool
     one_copy: tuple[Scope, ...]
-    detours: float = 0.05
+    fallbacks: float = 0.05
 
     def most_copies(self, nodes: int) -> float:
         """Return how many copies of the model the hub may send where about one is expected.
 
         The margin covers the nodes' speed tests of the hub, which weigh much in short downloads.
         """
-        return 1.2 + self.detours * nodes
+        return 1.2 + self.fallbacks * nodes
 
 
-# Another node takes the place of a head without a hub. If the hub fails for all, the line waits.
-LINE_GOES_ON = Outcome(90, affected_on_time=True, one_copy=(Scope.FIRST, Scope.ALL), detours=0)
+# Another node takes the place of a root without a hub. If the hub fails for all, the chain waits.
+CHAIN_GOES_ON = Outcome(90, affected_on_time=True, one_copy=(Scope.FIRST, Scope.ALL), fallbacks=0)
 # One broken peer is passed over. If many are broken, the nodes use the hub.
 HUB_REPLACES_PEERS = Outcome(inf, affected_on_time=True, one_copy=(Scope.FIRST,))
 # A node without the API server waits, and the others go on without it.
@@ -82,7 +82,7 @@ SOME_NODES_GO_ALONE = Outcome(90, affected_on_time=False, one_copy=(Scope.FIRST,
 NODES_GO_ALONE = Outcome(inf, affected_on_time=True, one_copy=(Scope.FIRST,))
 
 OUTCOMES = {
-    Link.HUB: LINE_GOES_ON,
+    Link.HUB: CHAIN_GOES_ON,
     Link.PEER: HUB_REPLACES_PEERS,
     Link.API: CUT_OFF_NODES_WAIT,
     Link.WORKER: NODES_GO_ALONE,
@@ -90,7 +90,7 @@ OUTCOMES = {
 TABLE = {(link, way): OUTCOMES[link] for link in Link for way in Way}
 TABLE[Link.API, Way.FLAPPING] = SOME_NODES_GO_ALONE
 # Nodes measure a crawling hub, and one that does so just as it recovers stays there for a while.
-TABLE[Link.HUB, Way.CRAWLING] = replace(LINE_GOES_ON, detours=0.01)
+TABLE[Link.HUB, Way.CRAWLING] = replace(CHAIN_GOES_ON, fallbacks=0.01)
 
 
 @dataclass(frozen=True)

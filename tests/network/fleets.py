@@ -14,8 +14,8 @@ from math import inf
 from statistics import median
 from typing import Final, NamedTuple
 
-from gpustack_delivery.decisions.line.state import HOP_SECONDS
-from tests.unit.decisions.line.fleet_simulation import LINK, Fleet
+from gpustack_delivery.decisions.chain.state import HOP_SECONDS
+from tests.unit.decisions.chain.fleet_simulation import LINK, Fleet
 
 HUB_RATE: Final = 0.64e9
 LINK_RATE: Final = 2e9

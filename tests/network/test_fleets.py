@@ -28,13 +28,13 @@ def test_one_slow_link_does_not_hold_back_the_others(nodes, place, part, gigabyt
     slow.up = slow.down = part * LINK_RATE
     others = [node for node in fleet.nodes if node is not slow]
     fleet.run(others)
-    # Two nodes need no line, but still wait two seconds for it and six for a speed test.
+    # Two nodes need no chain, but still wait two seconds for it and six for a speed test.
     limit += 0.1 if nodes == 2 else 0
     for node in others:
         assert node.done_at - node.starts_at <= limit * fleet.size / node.from_hub
 
 
-def test_a_dead_head_is_not_replaced_by_a_cycle():
+def test_a_dead_root_is_not_replaced_by_a_cycle():
     """If the node that downloads from the hub dies, the next one takes over within six seconds.
 
     It must not wait for later nodes that have bytes it lacks, because they are waiting for it.
@@ -45,7 +45,7 @@ def test_a_dead_head_is_not_replaced_by_a_cycle():
     assert fleet.nodes[1].state.sources.hub
 
 
-def test_a_new_head_does_not_wait_for_each_dead_node_in_turn():
+def test_a_new_root_does_not_wait_for_each_dead_node_in_turn():
     fleet = CloudFleet(16, 140).build(1)
     for place in (4, 7, 10):
         fleet.nodes[place].dies_at = 10
@@ -60,7 +60,7 @@ def test_a_node_that_only_pauses_is_not_taken_for_dead(place, seconds):
     fleet = CloudFleet(8, 65).build(1)
     fleet.nodes[place].faults[Link.PEER] = Fault(Way.ONE_DIRECTION, 12, 12 + seconds)
     found = outcome(fleet)
-    assert not any(node.skipped or node.patience.hub_speed for node in fleet.nodes)
+    assert not any(node.skipped or node.stall_budget.hub_speed for node in fleet.nodes)
     assert found.copies <= 1.1
 
 
@@ -109,7 +109,7 @@ def test_a_resumed_download_does_not_wait_for_its_place_in_the_order():
 @pytest.mark.parametrize("odd_nodes", [1, 12, 23])
 @pytest.mark.parametrize("oddity", ["an older plugin", "no zone"])
 @pytest.mark.parametrize("seed", TUNING_SEEDS)
-def test_nodes_that_use_no_zone_share_the_line(odd_nodes, oddity, seed):
+def test_nodes_that_use_no_zone_share_the_chain(odd_nodes, oddity, seed):
     kind = CloudFleet(24, 65, zones=3)
     fleet, before = kind.build(seed), kind.build(seed)
     for node in before.nodes:
@@ -124,27 +124,27 @@ def test_nodes_that_use_no_zone_share_the_line(odd_nodes, oddity, seed):
     assert found.copies <= 1.05
 
 
-def test_a_dead_head_is_not_replaced_by_a_cycle_through_late_nodes():
+def test_a_dead_root_is_not_replaced_by_a_cycle_through_late_nodes():
     """The hub sends about one copy, although nodes start late and the one that reads from it dies.
 
     The next node must not wait for late nodes that rank before it but get their bytes through it.
     """
     fleet = CloudFleet(12, 100, start_seconds=30).build(6)
     fleet.run_until(40)
-    [head] = [node for node in fleet.nodes if node.state.head]
-    head.dies_at = 40
+    [root] = [node for node in fleet.nodes if node.state.is_root]
+    root.dies_at = 40
     assert outcome(fleet).copies <= 1.1
 
 
-def test_a_head_does_not_give_up_sharing_because_its_first_helper_was_late():
+def test_a_root_does_not_give_up_sharing_because_its_first_helper_was_late():
     fleet = CloudFleet(32, 140, start_seconds=120).build(60)
     fleet.run_until(40)
-    [head] = [node for node in fleet.nodes if node.state and node.state.head]
-    assert head.state.sharing.helpers
+    [root] = [node for node in fleet.nodes if node.state and node.state.is_root]
+    assert root.state.sharing.helpers
 
 
 @pytest.mark.parametrize("seed", [25, 26])
-def test_a_slow_node_that_moves_down_the_line_does_not_blame_dead_nodes(seed):
+def test_a_slow_node_that_moves_down_the_chain_does_not_blame_dead_nodes(seed):
     """The hub sends at most 1.3 copies to a fleet with uneven links in which three nodes die.
 
     A slow node that chooses to switch peers must not take that as a reason to use the hub.
@@ -159,10 +159,10 @@ def test_a_slow_node_far_ahead_of_late_ones_keeps_downloading(seed):
     assert outcome(fleet).slowest <= 1.1
 
 
-def test_late_nodes_do_not_queue_behind_a_slow_head_that_was_replaced():
+def test_late_nodes_do_not_queue_behind_a_slow_root_that_was_replaced():
     fleet = CloudFleet(5, 140).build(2)
-    head = fleet.nodes[0]
-    head.up = head.down = 0.29 * LINK_RATE
+    root = fleet.nodes[0]
+    root.up = root.down = 0.29 * LINK_RATE
     for node in fleet.nodes[2:]:
         node.starts_at += 20
     assert outcome(fleet).median <= 0.5

@@ -7,9 +7,9 @@ from math import inf
 
 import pytest
 
-from gpustack_delivery.decisions.line.state import HOP_SECONDS
+from gpustack_delivery.decisions.chain.state import HOP_SECONDS
 from tests.network.faults import PROMISED_SECONDS, TABLE, Fault, Link, Scope, Way
-from tests.unit.decisions.line.fleet_simulation import LINK, TICK, Fleet
+from tests.unit.decisions.chain.fleet_simulation import LINK, TICK, Fleet
 
 SEEDS_BY_SIZE = {2: 8, 8: 4, 33: 2, 200: 1}
 
@@ -61,11 +61,11 @@ def test_a_fault_keeps_delay_and_hub_traffic_within_limits(link, way, scope, cou
             for node, twin in zip(fleet.nodes, alone.nodes, strict=True)
             if twin.hub_sent and (outcome.affected_on_time or not node.faults)
         ]
-        # A healthy line also takes one tick for each of its nodes, if one can form at all.
-        line_seconds = TICK * sum(bool(twin.hub_sent) for twin in alone.nodes)
+        # A healthy chain also takes one tick for each of its nodes, if one can form at all.
+        chain_seconds = TICK * sum(bool(twin.hub_sent) for twin in alone.nodes)
         if link is Link.PEER and all(_never_served(node.faults.get(link)) for node in fleet.nodes):
-            line_seconds = 0
-        delay = max(delays, default=0) - line_seconds
+            chain_seconds = 0
+        delay = max(delays, default=0) - chain_seconds
         assert delay <= PROMISED_SECONDS, f"a node is {delay:.0f} s late: {story}"
         # Of a tiny model, any moment at the hub is a whole copy.
         if scope in outcome.one_copy and fleet.size > LINK:
@@ -114,7 +114,7 @@ def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
 
 
 @pytest.mark.parametrize("count", [2, 4])
-def test_a_head_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
+def test_a_root_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
     """Once the hub is fast for them, nodes stop waiting for a first node whose link stays slow.
 
     From then on they need at most `PROMISED_SECONDS` more than the 60 s of a direct download.
@@ -130,7 +130,7 @@ def test_a_head_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
 @pytest.mark.parametrize("way", [Way.CRAWLING, Way.LARGE_LOST])
 @pytest.mark.parametrize("sharded", [False, True])
 @pytest.mark.parametrize(("count", "place", "seconds"), [(4, 1, 600), (4, 2, 200), (8, 4, 200)])
-def test_a_broken_node_in_mid_line_causes_little_delay(way, sharded, count, place, seconds):
+def test_a_broken_node_in_mid_chain_causes_little_delay(way, sharded, count, place, seconds):
     """One bad link in a chain of peers delays the fleet by no more than about `PROMISED_SECONDS`.
 
     That holds even if the next node still makes progress, on files that it gets from the hub.
@@ -141,7 +141,7 @@ def test_a_broken_node_in_mid_line_causes_little_delay(way, sharded, count, plac
 
 
 @pytest.mark.parametrize("count", [pytest.param(200, id="200-nodes")])
-def test_a_long_line_does_not_hide_a_broken_helper_for_longer(count):
+def test_a_long_chain_does_not_hide_a_broken_helper_for_longer(count):
     size, rate = 400e9, 3e9
     fleet = Fleet(1, count, size / LINK, hub_rate=inf, sharded=True)
     fleet.tick = HOP_SECONDS
@@ -171,7 +171,7 @@ def test_a_fleet_returns_to_its_peers_when_they_recover():
     assert fleet.copies <= 1.1
 
 
-def test_short_pauses_of_a_head_do_not_send_its_whole_line_to_the_hub():
+def test_short_pauses_of_a_root_do_not_send_its_whole_chain_to_the_hub():
     fleet = Fleet(1, 16, 200, hub_rate=inf)
     for begins_at in range(20, 140, 20):
         fleet.run_until(begins_at)

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from gpustack_delivery.decisions.line.order import rank
+from gpustack_delivery.decisions.chain.order import rank
 from spec_tests.targets.loopback import free_port
 from tests.performance.bench import Bench
 from tests.performance.contenders import snapshot
@@ -168,12 +168,14 @@ def _beside_a_slow_node(testbed: Testbed, network: Links, model: ServedModel, pl
 
     `place` is the slow node's position in the order in which the nodes pass the model on.
     """
-    line = sorted(testbed.plugins, key=lambda plugin: rank(model.artifact.digest, plugin.node.name))
-    slow = line.pop(place)
+    chain = sorted(
+        testbed.plugins, key=lambda plugin: rank(model.artifact.digest, plugin.node.name)
+    )
+    slow = chain.pop(place)
     network.limit_both_ways(slow.node.name, _LINK_BITS_PER_SECOND // 10)
     with ThreadPoolExecutor(1) as pool:
         delivered = pool.submit(deliver, [slow], model)
-        seconds = deliver(line, model)
+        seconds = deliver(chain, model)
         network.limit_both_ways(slow.node.name, _LINK_BITS_PER_SECOND)
         delivered.result()
     return seconds

@@ -18,7 +18,7 @@ from gpustack_delivery.ports import ListPage
 from tests.network.fleets import LIMITS, RESERVED_SEEDS, outcome
 from tests.performance.bench import Bench
 from tests.performance.rows import MeasuredRow, Row
-from tests.unit.decisions.line.fleet_simulation import LINK, Fleet
+from tests.unit.decisions.chain.fleet_simulation import LINK, Fleet
 
 _MEASURES = (
     ("the median node", "of its time alone"),

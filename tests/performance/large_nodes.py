@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from gpustack_delivery.decisions.line.order import rank
+from gpustack_delivery.decisions.chain.order import rank
 from spec_tests.targets.loopback import free_port
 from tests import servers
 from tests.performance import buckets, gil
@@ -97,7 +97,7 @@ def from_a_bucket(bench: Bench) -> list[MeasuredRow]:
     return rows + [Row(name, "s", tool).compare(ours, theirs) for tool, theirs in runs.items()]
 
 
-def along_a_line(bench: Bench) -> list[MeasuredRow]:
+def along_a_chain(bench: Bench) -> list[MeasuredRow]:
     """Time a download through a chain of three peers, with large-node values and eight streams."""
     rate = MIB * 3 // 8
 
@@ -125,9 +125,11 @@ def one_file(bench: Bench) -> list[MeasuredRow]:
     with _nodes(bench, 2, build) as nodes, ThreadPoolExecutor(2) as pool:
         model = serve_scenario(nodes.testbed, _ONE_FILE, nodes.folder / "model", bench.scale)
         nodes.start(hub_rate=MIB, peer_rate=2 * MIB)
-        head, follower = sorted(pool.map(lambda one: deliver([one], model), nodes.testbed.plugins))
+        root, downstream = sorted(
+            pool.map(lambda one: deliver([one], model), nodes.testbed.plugins)
+        )
     name = f"{_ONE_FILE.name} with eight streams, a follower at 2 MiB/s a connection"
-    return [Row(name, "s", "its peer at 8 x 1 MiB/s", at_most=1.3).compare([follower], [head])]
+    return [Row(name, "s", "its peer at 8 x 1 MiB/s", at_most=1.3).compare([downstream], [root])]
 
 
 def interpreter(bench: Bench) -> list[MeasuredRow]:
@@ -156,9 +158,9 @@ def _relay(bench: Bench, build: Build) -> gil.Usage:
         model = serve_scenario(nodes.testbed, _RELAYED, nodes.folder / "model", bench.scale)
         nodes.start()
         digest = model.artifact.digest
-        line = sorted(nodes.testbed.plugins, key=lambda plugin: rank(digest, plugin.node.name))
-        before = gil.usage(folder, line[1].pid)
-        deliver(line, model)
-        after = gil.usage(folder, line[1].pid)
+        chain = sorted(nodes.testbed.plugins, key=lambda plugin: rank(digest, plugin.node.name))
+        before = gil.usage(folder, chain[1].pid)
+        deliver(chain, model)
+        after = gil.usage(folder, chain[1].pid)
     gib = model.source.size_bytes / (1 << 30)
     return gil.Usage(*((end - start) / gib for start, end in zip(before, after, strict=True)))

@@ -16,7 +16,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from emulator.faults import Refuse
-from gpustack_delivery.decisions.line.order import rank
+from gpustack_delivery.decisions.chain.order import rank
 from spec_tests.waiting import eventually, pause
 from tests.network.faults import PROMISED_SECONDS, TABLE, Link, Scope, Way
 from tests.performance.bench import Bench
@@ -64,14 +64,14 @@ def _measure(bench: Bench, link: Link, way: Way, scope: Scope, start: str) -> li
         network.limit_both_ways("hub", 10 * _BITS_PER_SECOND)
         model, twin = (serve_scenario(testbed, _MODEL, folder / n, bench.scale) for n in "ab")
         digest = model.artifact.digest
-        line = sorted(testbed.plugins, key=lambda one: rank(digest, one.node.name))
-        first, *others = line
-        for plugin in line:
+        chain = sorted(testbed.plugins, key=lambda one: rank(digest, one.node.name))
+        first, *others = chain
+        for plugin in chain:
             plugin.start()
         if start == "ready":
             deliver([first], model)
             eventually(lambda: first.node.entry(digest).get("state") == "Ready", "its status")
-        affected = [plugin.node.name for plugin in (line if scope is Scope.ALL else [first])]
+        affected = [plugin.node.name for plugin in (chain if scope is Scope.ALL else [first])]
         with _failing(testbed, network, link, way, affected):
             if start == "cold":
                 first.begin(first.call(model))
@@ -86,7 +86,7 @@ def _measure(bench: Bench, link: Link, way: Way, scope: Scope, start: str) -> li
     # A first node that reaches the hub but cannot serve gets a copy of its own.
     own_copies = int(start == "cold" and link is Link.PEER)
     outcome = TABLE[link, way]
-    limit = own_copies + outcome.most_copies(len(line)) if scope in outcome.one_copy else None
+    limit = own_copies + outcome.most_copies(len(chain)) if scope in outcome.one_copy else None
     sent = Row(f"{name}: sent by the hub", "MiB", "the model's size", at_most=limit)
     size_mib = model.source.size_bytes / MIB
     return [

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.line.state import HOP_SECONDS, PERIOD_SECONDS
+from gpustack_delivery.decisions.chain.state import HOP_SECONDS, PERIOD_SECONDS
 from tests.performance.bench import Bench
 from tests.performance.rows import MeasuredRow, Row
-from tests.unit.decisions.line.fleet_simulation import LINK, Fleet
+from tests.unit.decisions.chain.fleet_simulation import LINK, Fleet
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Benchmarks nine real plugins with a slow head, a lost node, paused processes, or three zones.
+"""Benchmarks nine real plugins with a slow first node, a lost node, paused processes, or zones.
 
 The links determine the time, so one round is enough. Each node has a link of 100 Mbit/s, and the
 hub's own link has room for all of them.
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.api_types.node_store import ZONE_LABEL
-from gpustack_delivery.decisions.line.order import rank
+from gpustack_delivery.decisions.chain.order import rank
 from spec_tests import contract
 from spec_tests.waiting import pause
 from tests.performance.bench import Bench
@@ -85,10 +85,10 @@ def troubles_and_zones(bench: Bench) -> list[MeasuredRow]:
         network.limit_both_ways("hub", 10 * _BITS_PER_SECOND)
         warm_up(testbed, folder)
         fleet = _Fleet(bench, testbed, network, folder)
-        model, line = fleet.new_model()
-        healthy_seconds, _ = fleet.deliver(line, model)
+        model, chain = fleet.new_model()
+        healthy_seconds, _ = fleet.deliver(chain, model)
         rows = [Row(_HEALTHY, "s", tracked=True).median_of([healthy_seconds])]
-        for case in (_slow_head, _dropped_node, _lack_of_cpu, _zones):
+        for case in (_slow_root, _dropped_node, _lack_of_cpu, _zones):
             bench.log(f"uneven: {case.__name__.strip('_').replace('_', ' ')}")
             rows += case(fleet, healthy_seconds)
     return rows
@@ -98,13 +98,13 @@ def _size_mib(model: ServedModel) -> float:
     return model.source.size_bytes / MIB
 
 
-def _slow_head(fleet: _Fleet, healthy_seconds: float) -> list[MeasuredRow]:
-    model, (head, *others) = fleet.new_model()
-    fleet.network.limit_both_ways(head.node.name, _BITS_PER_SECOND // 5)
+def _slow_root(fleet: _Fleet, healthy_seconds: float) -> list[MeasuredRow]:
+    model, (root, *others) = fleet.new_model()
+    fleet.network.limit_both_ways(root.node.name, _BITS_PER_SECOND // 5)
     with ThreadPoolExecutor(1) as pool:
-        delivered = pool.submit(deliver, [head], model)
+        delivered = pool.submit(deliver, [root], model)
         seconds, _ = fleet.deliver(others, model)
-        fleet.network.limit_both_ways(head.node.name, _BITS_PER_SECOND)
+        fleet.network.limit_both_ways(root.node.name, _BITS_PER_SECOND)
         delivered.result()
     row = Row(
         "8 nodes beside a head with a fifth of the link", "s", _HEALTHY, at_most=1.4, tracked=True
@@ -133,10 +133,10 @@ def _dropped_node(fleet: _Fleet, healthy_seconds: float) -> list[MeasuredRow]:
 
 
 def _lack_of_cpu(fleet: _Fleet, _: float) -> list[MeasuredRow]:
-    model, line = fleet.new_model()
+    model, chain = fleet.new_model()
     alarms_before = fleet.alarms()
-    with _freezing_in_turn(line):
-        _, sent_mib = fleet.deliver(line, model)
+    with _freezing_in_turn(chain):
+        _, sent_mib = fleet.deliver(chain, model)
     name = f"9 nodes that stand still for {_FROZEN_SECONDS} s in turn"
     sent = Row(f"{name}: sent by the hub", "MiB", _SIZE, at_most=1.15)
     return [

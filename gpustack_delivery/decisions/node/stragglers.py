@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from statistics import median_low
 from typing import Final
 
-from gpustack_delivery.decisions.line.slow_sources import is_slow
+from gpustack_delivery.decisions.chain.slow_sources import is_slow
 
 MEASURE_SECONDS: Final = 1.0
 """How often the running requests are measured."""

@@ -189,8 +189,8 @@ def is_ignored(waited_seconds: float, latency_seconds: float, others: int, count
         others: how many requests were open at the server when this one was sent.
         count: how often the range has been refused before.
     """
-    patience_seconds = max(_IGNORED_SECONDS, _IGNORED_LATENCIES * latency_seconds)
-    return others >= FIRST_STREAMS and count < 2 and waited_seconds > patience_seconds
+    limit_seconds = max(_IGNORED_SECONDS, _IGNORED_LATENCIES * latency_seconds)
+    return others >= FIRST_STREAMS and count < 2 and waited_seconds > limit_seconds
 
 
 def after_ignored(others: list[int], limit: ServerLimit | None, now: float) -> ServerLimit | None:

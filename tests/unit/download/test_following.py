@@ -80,7 +80,7 @@ def test_the_end_of_a_file_and_a_long_range_do_not_wait(
     [(1, 3, 1), (1, 16, 4), (5, 16, 1), (15, 40, 4)],
     ids=["level", "outpaced", "a burst", "far behind"],
 )
-def test_only_a_follower_that_is_behind_reads_one_file_on_several_streams(
+def test_only_a_downstream_peer_that_is_behind_reads_one_file_on_several_streams(
     engine: EngineHarness, seconds: int, new_pieces: int, streams: int
 ) -> None:
     with following(engine, 1, 50) as (peer, transfer):
@@ -99,7 +99,9 @@ def test_a_large_buffer_is_filled_and_written_as_one(
     append = AppendOnlyFile.append
     content = pattern(41 * PIECE + 5)
     monkeypatch.setattr(
-        AppendOnlyFile, "append", lambda file, view: (sizes.append(len(view)), append(file, view))
+        AppendOnlyFile,
+        "append",
+        lambda file, facts: (sizes.append(len(facts)), append(file, facts)),
     )
     engine.workers.buffer_pieces = 4
     engine.origin = lambda: MemorySource(engine.clock, {"f": content}, name="", streams=1)

@@ -112,7 +112,7 @@ def test_a_source_that_limits_each_connection_gets_all_streams(engine, files):
 
 
 def test_a_fast_peer_does_not_keep_streams_from_the_hub(engine):
-    """A node in a line fetches its share from the hub, and the rest from a peer."""
+    """A node in a chain fetches its share from the hub, and the rest from a peer."""
     files = {"share": pattern(PIECE * 1500), "rest": pattern(PIECE * 2000, 1)}
     hub = ModestHub(engine, files)
     peer = MemorySource(engine.clock, files, streams=1, bytes_per_second=64 * SPEED)

@@ -15,7 +15,7 @@ from emulator.clock import ManualClock
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.api_types.node_store import ZONE_LABEL, ByteSource
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS, Json
-from gpustack_delivery.decisions.line.order import rank
+from gpustack_delivery.decisions.chain.order import rank
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Wanted
@@ -47,7 +47,7 @@ SIZE: Final = MANIFEST.size_bytes
 SMALL_FILES: Final = SIZE - len(FILES["a.bin"])
 HALF: Final = 20 * PIECE
 NAMES: Final = sorted((f"node-{n}" for n in range(4)), key=lambda n: rank(MANIFEST.digest, n))
-"""Four node names, in the order in which they form the line for the model `FILES`."""
+"""Four node names, in the order in which they form the chain for the model `FILES`."""
 
 
 def put_plugin(kube: EmulatedKube, node: str, port: int, address: str = "127.0.0.1") -> None:

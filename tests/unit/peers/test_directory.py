@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS
-from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS
+from gpustack_delivery.decisions.chain.slow_sources import FAILED_COOLDOWN_SECONDS
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import AttemptError, FailureReason, UnreachableError
 from gpustack_delivery.peers.client import PeerClient

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
+from msgspec.structs import replace
 
-from gpustack_delivery.decisions.line import shares
-from gpustack_delivery.decisions.line.order import rank
+from gpustack_delivery.decisions.chain import shares
+from gpustack_delivery.decisions.chain.order import rank
 from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.peers import served_downloads
 from gpustack_delivery.peers.served_downloads import ServedDownload
@@ -22,7 +21,7 @@ ALONE_SECONDS = 40
 
 
 @pytest.fixture
-def line(cluster, monkeypatch):
+def chain(cluster, monkeypatch):
     """Return four nodes with slow hub connections, in the order in which they pass the model on."""
     monkeypatch.setattr(shares, "SMALLEST_SHARE_BYTES", PIECE)
     monkeypatch.setattr(shares, "_LONGEST_LEAD_BYTES", 5 * PIECE)
@@ -37,66 +36,66 @@ def start(nodes):
         node.start(SHARDS)
 
 
-def test_each_of_four_nodes_downloads_a_quarter(cluster, line):
-    start(line)
-    cluster.finish(*line, within_seconds=ALONE_SECONDS / 2)
-    assert [node.from_hub for node in line] == [MANIFEST.size_bytes / 4] * 4
+def test_each_of_four_nodes_downloads_a_quarter(cluster, chain):
+    start(chain)
+    cluster.finish(*chain, within_seconds=ALONE_SECONDS / 2)
+    assert [node.from_hub for node in chain] == [MANIFEST.size_bytes / 4] * 4
 
 
-def test_the_share_of_a_dead_helper_is_resumed(cluster, line):
-    start(line)
+def test_the_share_of_a_dead_helper_is_resumed(cluster, chain):
+    start(chain)
     cluster.clock.advance(6)
-    line[-1].stop()
-    cluster.finish(*line[:-1], within_seconds=ALONE_SECONDS / 2)
-    assert hub_total(line) <= 1.1 * MANIFEST.size_bytes
+    chain[-1].stop()
+    cluster.finish(*chain[:-1], within_seconds=ALONE_SECONDS / 2)
+    assert hub_total(chain) <= 1.1 * MANIFEST.size_bytes
 
 
-def test_a_helper_with_hub_errors_loses_only_its_share(cluster, line):
+def test_a_helper_with_hub_errors_loses_only_its_share(cluster, chain):
     def fail(_):
         raise AttemptError(FailureReason.SOURCE_UNAVAILABLE)
 
-    hub_of(line[-1]).open = fail
-    start(line)
-    cluster.finish(*line, within_seconds=0.75 * ALONE_SECONDS)
-    assert hub_total(line) <= 1.1 * MANIFEST.size_bytes
+    hub_of(chain[-1]).open = fail
+    start(chain)
+    cluster.finish(*chain, within_seconds=0.75 * ALONE_SECONDS)
+    assert hub_total(chain) <= 1.1 * MANIFEST.size_bytes
 
 
-def test_helpers_do_not_hide_that_the_hub_refuses_the_head(cluster, line):
+def test_helpers_do_not_hide_that_the_hub_refuses_the_root(cluster, chain):
     def refuse(_):
         raise AttemptError(FailureReason.ACCESS_DENIED)
 
-    for node in line:
+    for node in chain:
         hub_of(node).open = refuse
-    start(line)
-    cluster.wait(line[0], within_seconds=8)
-    assert line[0].fault.reason is FailureReason.ACCESS_DENIED
+    start(chain)
+    cluster.wait(chain[0], within_seconds=8)
+    assert chain[0].fault.reason is FailureReason.ACCESS_DENIED
 
 
-def test_a_helper_that_had_hub_errors_can_still_replace_its_head(cluster, line):
+def test_a_helper_that_had_hub_errors_can_still_replace_its_root(cluster, chain):
     def fail(_):
         raise AttemptError(FailureReason.SOURCE_UNAVAILABLE)
 
-    head, helper = line[:2]
+    root, helper = chain[:2]
     hub_of(helper).open = fail
     hub_of(helper).bytes_per_second = 0
-    start([head, helper])
+    start([root, helper])
     cluster.clock.advance(5)
     del hub_of(helper).open
-    head.stop()
+    root.stop()
     cluster.finish(helper)
 
 
-def test_older_plugins_get_no_share(cluster, line, monkeypatch):
+def test_older_plugins_get_no_share(cluster, chain, monkeypatch):
     progress = ServedDownload._progress
     monkeypatch.setattr(ServedDownload, "_progress", lambda s: replace(progress(s), can_help=False))
-    start(line)
+    start(chain)
     cluster.clock.advance(5)
-    assert [node.from_hub > 0 for node in line] == [True, False, False, False]
+    assert [node.from_hub > 0 for node in chain] == [True, False, False, False]
 
 
 @pytest.mark.parametrize("pace_seconds", [0.5, 5])
-def test_long_reports_slow_the_polls_of_a_head_and_its_helpers(
-    cluster, line, monkeypatch, pace_seconds
+def test_long_reports_slow_the_polls_of_a_root_and_its_helpers(
+    cluster, chain, monkeypatch, pace_seconds
 ):
     """Peers poll each other's progress less often if the report lists many files.
 
@@ -106,14 +105,14 @@ def test_long_reports_slow_the_polls_of_a_head_and_its_helpers(
     reports = []
     progress = ServedDownload._progress
     monkeypatch.setattr(ServedDownload, "_progress", lambda s: reports.append(s) or progress(s))
-    start(line)
+    start(chain)
     cluster.clock.advance(4)
     reports.clear()
     cluster.clock.advance(4)
-    assert len(reports) / len(line) / 4 <= 3
-    cluster.finish(*line, within_seconds=ALONE_SECONDS)
-    assert all(node.from_hub for node in line)
-    assert hub_total(line) <= 1.1 * MANIFEST.size_bytes
+    assert len(reports) / len(chain) / 4 <= 3
+    cluster.finish(*chain, within_seconds=ALONE_SECONDS)
+    assert all(node.from_hub for node in chain)
+    assert hub_total(chain) <= 1.1 * MANIFEST.size_bytes
 
 
 def test_the_shares_are_the_same_in_every_release():

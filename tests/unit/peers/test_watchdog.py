@@ -84,9 +84,9 @@ def test_a_node_does_not_wait_for_peers_that_have_lost_the_api_server(cluster, m
     cluster.finish(cold, within_seconds=PROMISED_SECONDS)
 
 
-def test_only_the_next_node_replaces_a_stalled_head(cluster):
-    head, *others = nodes = cluster.nodes(4)
-    pause_hub([head])
+def test_only_the_next_node_replaces_a_stalled_root(cluster):
+    root, *others = nodes = cluster.nodes(4)
+    pause_hub([root])
     for node in nodes:
         node.start()
     cluster.finish(*others, within_seconds=PROMISED_SECONDS)

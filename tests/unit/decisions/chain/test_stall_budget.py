@@ -6,18 +6,18 @@ from math import inf
 
 import pytest
 
-from gpustack_delivery.decisions.line.patience import Cause, Observation, Patience, observe
+from gpustack_delivery.decisions.chain.stall_budget import Cause, Observation, StallBudget, observe
 
 SIZE = 100_000_000
 
 
-def test_lost_time_is_not_counted_twice_while_a_line_recovers():
+def test_lost_time_is_not_counted_twice_while_a_chain_recovers():
     """The time that a node counts as lost to slow peers never exceeds the time that has passed.
 
     Its source has switched from a slow peer to the hub, but passes on the first bytes seconds
     later.
     """
-    patience = Patience()
+    budget = StallBudget()
     received = 0
     for now, speed in enumerate([20e3] * 14 + [12e6] * 5):
         received += int(speed)
@@ -31,14 +31,14 @@ def test_lost_time_is_not_counted_twice_while_a_line_recovers():
             position=1,
             confirmed_at=now,
         )
-        patience = observe(patience, seen)
-        assert patience.detour is None
-        assert patience.lost_seconds + (patience.stall.seconds if patience.stall else 0) <= now
+        budget = observe(budget, seen)
+        assert budget.fallback is None
+        assert budget.lost_seconds + (budget.stall.seconds if budget.stall else 0) <= now
 
 
 def _causes(received_mb, offered_mb):
     """Return why a node stalls, given the MB that it and its source peer have at each second."""
-    patience = Patience()
+    budget = StallBudget()
     causes = set()
     for now, (received, offered) in enumerate(zip(received_mb, offered_mb, strict=True)):
         seen = Observation(
@@ -52,9 +52,9 @@ def _causes(received_mb, offered_mb):
             position=3,
             confirmed_at=now,
         )
-        patience = observe(patience, seen)
-        if patience.stall:
-            causes.add(patience.stall.cause)
+        budget = observe(budget, seen)
+        if budget.stall:
+            causes.add(budget.stall.cause)
     return causes
 
 
@@ -76,9 +76,9 @@ def test_a_source_that_keeps_passing_on_half_is_blamed_in_the_end():
     assert _causes(range(0, 90, 6), range(0, 180, 12)) == {Cause.SOURCE}
 
 
-def _detour_after_a_slow_line(*, stops_at, reported_at, hub_fails_at=inf):
+def _fallback_after_a_slow_chain(*, stops_at, reported_at, hub_fails_at=inf):
     """Return the second at which a node leaves a slow, then silent peer for the hub, or None."""
-    patience = Patience()
+    budget = StallBudget()
     for now in range(40):
         received = min(now, stops_at) * 5 * 10**6
         seen = Observation(
@@ -91,8 +91,8 @@ def _detour_after_a_slow_line(*, stops_at, reported_at, hub_fails_at=inf):
             position=5,
             confirmed_at=min(now, hub_fails_at),
         )
-        patience = observe(patience, seen)
-        if patience.detour:
+        budget = observe(budget, seen)
+        if budget.fallback:
             return now
     return None
 
@@ -103,8 +103,8 @@ def test_an_outage_of_a_slow_hub_needs_a_confirmation_of_its_own(reported_at):
 
     Far down a chain of peers, the report of the hub's outage arrives before the bytes stop.
     """
-    assert _detour_after_a_slow_line(stops_at=8, reported_at=reported_at, hub_fails_at=4) is None
+    assert _fallback_after_a_slow_chain(stops_at=8, reported_at=reported_at, hub_fails_at=4) is None
 
 
-def test_the_time_in_a_slow_line_counts_if_the_line_then_stops():
-    assert _detour_after_a_slow_line(stops_at=12, reported_at=15) == 15
+def test_the_time_in_a_slow_chain_counts_if_the_chain_then_stops():
+    assert _fallback_after_a_slow_chain(stops_at=12, reported_at=15) == 15

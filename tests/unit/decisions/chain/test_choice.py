@@ -11,19 +11,19 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.decisions.line.choice import STALL_SECONDS, choose
-from gpustack_delivery.decisions.line.order import reading_order, search_order
-from gpustack_delivery.decisions.line.shares import share_out
-from gpustack_delivery.decisions.line.slow_sources import Cooldowns
-from gpustack_delivery.decisions.line.state import LineState, Neighbour, Sources, View
-from gpustack_delivery.decisions.line.trials import find_bottleneck
+from gpustack_delivery.decisions.chain.choice import STALL_SECONDS, choose
+from gpustack_delivery.decisions.chain.order import reading_order, search_order
+from gpustack_delivery.decisions.chain.shares import share_out
+from gpustack_delivery.decisions.chain.slow_sources import Cooldowns
+from gpustack_delivery.decisions.chain.speed_probes import find_bottleneck
+from gpustack_delivery.decisions.chain.state import ChainFacts, ChainState, Neighbour, Sources
 from tests.network.faults import Fault, Link, Way
 from tests.performance.real_models import MODEST_HUB, Rates, simulate, slowest
-from tests.unit.decisions.line.fleet_simulation import LINK, TICK, Fleet, Node
+from tests.unit.decisions.chain.fleet_simulation import LINK, TICK, Fleet, Node
 
 COUNT = 100
 SECONDS = 90
-LINE = SECONDS + COUNT * TICK
+CHAIN = SECONDS + COUNT * TICK
 
 
 def slowed(
@@ -39,7 +39,7 @@ def slowed(
 @pytest.mark.parametrize("hub_rate", [LINK, LINK / 3])
 def test_the_hub_sends_one_copy_and_each_node_queries_few_peers(hub_rate: float) -> None:
     fleet = Fleet(1, COUNT, SECONDS * hub_rate / LINK, hub_rate)
-    assert fleet.run(fleet.nodes) <= 1.1 * LINE
+    assert fleet.run(fleet.nodes) <= 1.1 * CHAIN
     assert fleet.copies <= 1.03
     assert sum(len(node.asked) for node in fleet.nodes) <= 5 * COUNT
 
@@ -59,7 +59,7 @@ def test_the_hub_sends_one_copy_and_each_node_queries_few_peers(hub_rate: float)
 )
 def test_slow_nodes_do_not_delay_the_others(places: list[int], links: str) -> None:
     fleet = Fleet(2, COUNT, SECONDS, hub_rate=10 * LINK)
-    assert fleet.run(slowed(fleet, places, links)) <= 1.2 * LINE
+    assert fleet.run(slowed(fleet, places, links)) <= 1.2 * CHAIN
     assert fleet.copies <= 1.05
 
 
@@ -75,7 +75,7 @@ def test_a_moderately_slow_node_delays_the_others_only_a_little(place, part, lin
     assert fleet.copies <= 1.05
 
 
-def test_followers_of_a_faster_head_do_not_switch_to_the_hub():
+def test_downstream_peers_of_a_faster_root_do_not_switch_to_the_hub():
     fleet = Fleet(2, 10, 2 * SECONDS, hub_rate=10 * LINK)
     for node in fleet.nodes:
         node.from_hub = node.down = 2 * LINK
@@ -101,7 +101,7 @@ def test_ready_nodes_replace_the_hub_unless_they_are_far_slower(
     for node in fleet.random.sample(fleet.nodes, ready):
         fleet.make_ready(node)
         node.up = rate
-    assert fleet.run(fleet.nodes) <= 1.3 * LINE
+    assert fleet.run(fleet.nodes) <= 1.3 * CHAIN
     assert fleet.copies <= copies
 
 
@@ -120,18 +120,18 @@ def with_late_joins(fleet: Fleet, count: int) -> None:
 def test_each_node_that_dies_silently_adds_a_few_seconds() -> None:
     fleet = Fleet(5, COUNT, SECONDS)
     with_deaths(fleet)
-    assert fleet.run(fleet.nodes) <= LINE + 12 * 3.5
+    assert fleet.run(fleet.nodes) <= CHAIN + 12 * 3.5
     assert fleet.copies <= 1.2
 
 
-def test_nodes_that_start_one_by_one_form_one_line() -> None:
+def test_nodes_that_start_one_by_one_form_one_chain() -> None:
     """Nodes that start at random times finish about as fast as one chain, with one hub download.
 
     A node that fed two others would halve the speed of all nodes downstream.
     """
     fleet = Fleet(6, COUNT, SECONDS)
     with_late_joins(fleet, COUNT)
-    assert fleet.run(fleet.nodes) <= 30 + 1.1 * LINE
+    assert fleet.run(fleet.nodes) <= 30 + 1.1 * CHAIN
     assert fleet.copies <= 1.05
 
 
@@ -140,11 +140,11 @@ def test_a_fleet_copes_with_dead_late_and_slow_nodes_at_once(seed: int) -> None:
     fleet = Fleet(seed, COUNT, SECONDS)
     with_deaths(fleet)
     with_late_joins(fleet, 20)
-    assert fleet.run(slowed(fleet, fleet.random.sample(range(COUNT), 5))) <= 1.75 * LINE
+    assert fleet.run(slowed(fleet, fleet.random.sample(range(COUNT), 5))) <= 1.75 * CHAIN
     # Up to three nodes that dead peers have left with a slow source may stay at the hub.
-    assert sum(node.patience.hub_speed > LINK / 10 for node in fleet.nodes) <= 3
-    detours = sorted(node.hub_sent for node in fleet.nodes if node.patience.hub_speed)
-    assert fleet.copies - sum(detours[-3:]) / fleet.size <= 1.1
+    assert sum(node.stall_budget.hub_speed > LINK / 10 for node in fleet.nodes) <= 3
+    fallbacks = sorted(node.hub_sent for node in fleet.nodes if node.stall_budget.hub_speed)
+    assert fleet.copies - sum(fallbacks[-3:]) / fleet.size <= 1.1
 
 
 @pytest.mark.parametrize("down", [(0, 60), (10, 60)])
@@ -158,7 +158,7 @@ def test_an_api_server_outage_causes_no_second_hub_download(down: tuple[float, f
 
 
 @pytest.mark.parametrize("sharded", [False, True])
-def test_ready_nodes_feed_many_lines(sharded):
+def test_ready_nodes_feed_many_chains(sharded):
     """If 80 nodes have the model, the other 120 read it from them in parallel chains.
 
     None uses the hub. In a single chain, the last node would wait for twelve seconds.
@@ -169,7 +169,7 @@ def test_ready_nodes_feed_many_lines(sharded):
 
 
 @pytest.mark.parametrize(("seconds", "branches"), [(4, True), (30, False)])
-def test_a_line_branches_only_if_its_delays_outlast_the_download(seconds, branches):
+def test_a_chain_branches_only_if_its_delays_outlast_the_download(seconds, branches):
     """A node feeds two peers only if the latency of a single chain would exceed the download time.
 
     All links are equally fast, so a fork halves the speed. The 200 hops add up to 20 seconds.
@@ -244,10 +244,10 @@ def test_sharing_ends_if_it_overloads_the_links():
     assert fleet.run(fleet.nodes) <= 1.05 * 600
 
 
-def view(*others: Neighbour, **changed: Any) -> View:
+def facts(*others: Neighbour, **changed: Any) -> ChainFacts:
     """Return the input to `choose` for a node that has a tenth of the tree, with these peers."""
     known = {other.node: other for other in others}
-    made = View("own", 0, 1000, 100, 100, True, [*known], [], known.get, 1, lambda: True)  # noqa: FBT003
+    made = ChainFacts("own", 0, 1000, 100, 100, True, [*known], [], known.get, 1, lambda: True)  # noqa: FBT003
     return replace(made, **changed)
 
 
@@ -258,18 +258,18 @@ def test_what_a_helper_has_read_ahead_counts_as_progress(read_ahead_mib, stays):
     A helper is a peer that fetches some files from the hub for the first node of the chain.
     """
     helper = Neighbour("b", precedes=False, can_help=True, read_ahead_bytes=read_ahead_mib << 20)
-    state = LineState(0, sources=Sources(hub=True))
+    state = ChainState(0, sources=Sources(hub=True))
     for now, own_mib in [(0, 88), (8, 64), (18, 34)]:
         missing = [own_mib << 20, 64 << 20, 0, 0]
-        state = share_out(state, view(helper, now=now, size_bytes=128 << 20, missing=missing))
+        state = share_out(state, facts(helper, now=now, size_bytes=128 << 20, missing=missing))
     assert bool(state.sharing.helpers) == stays
 
 
-def test_a_new_head_takes_over_the_helpers_of_the_one_it_replaces():
+def test_a_new_root_takes_over_the_helpers_of_the_one_it_replaces():
     helper = Neighbour("b", precedes=False, held_bytes=30 << 20, can_help=True, helps=True)
     missing = [2 << 30, 2 << 30, 0, 0]
-    seen = view(replace(helper, has_new_bytes=True), size_bytes=4 << 30, missing=missing)
-    state = LineState(0, sources=Sources(hub=True))
+    seen = facts(replace(helper, has_new_bytes=True), size_bytes=4 << 30, missing=missing)
+    state = ChainState(0, sources=Sources(hub=True))
     assert not share_out(state, seen).sharing.helpers
     state = share_out(replace(state, passed=Cooldowns({"a": 300})), seen)
     assert list(state.sharing.helpers.values()) == ["b"]
@@ -279,89 +279,91 @@ def test_a_new_head_takes_over_the_helpers_of_the_one_it_replaces():
     ("own_bytes", "heads_bytes", "replaced"),
     [([0, 9, 17, 33], [0, 8, 40, 41], False), ([0, 2, 4, 20], [0, 2, 4, 6], True)],
 )
-def test_a_head_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, heads_bytes, replaced):
-    """A node replaces the head, the peer that reads from the hub, only if it is really faster.
+def test_a_root_is_replaced_for_its_speed_and_not_for_a_burst(own_bytes, roots_bytes, replaced):
+    """A node replaces the root, the peer that reads from the hub, only if it is really faster.
 
     The first case has the MiB that were measured on real plugins that share one link to the hub.
     """
-    state = LineState(0, sources=Sources("head"))
-    for now, own, theirs in zip((0, 2, 4, 6), own_bytes, heads_bytes, strict=True):
-        head = Neighbour("head", precedes=True, held_bytes=theirs, head=True)
-        state = find_bottleneck(state, view(head, now=now, held_bytes=own, received_bytes=own))
+    state = ChainState(0, sources=Sources("root"))
+    for now, own, theirs in zip((0, 2, 4, 6), own_bytes, roots_bytes, strict=True):
+        root = Neighbour("root", precedes=True, held_bytes=theirs, is_root=True)
+        state = find_bottleneck(state, facts(root, now=now, held_bytes=own, received_bytes=own))
     assert state.sources.hub == replaced
 
 
 @pytest.mark.parametrize(
     ("read_ahead", "replaced"), [((0, 0, 0, 0), True), ((0, 20, 60, 80), False)]
 )
-def test_a_head_that_is_adding_streams_is_not_taken_for_a_slow_one(read_ahead, replaced):
+def test_a_root_that_is_adding_streams_is_not_taken_for_a_slow_one(read_ahead, replaced):
     """Most of the bytes of new streams are read ahead, and so cannot be passed on at once."""
-    state = LineState(0, sources=Sources("head"))
+    state = ChainState(0, sources=Sources("root"))
     for now, own, ahead in zip((0, 2, 4, 6), (0, 6, 12, 30), read_ahead, strict=True):
-        head = Neighbour("head", precedes=True, held_bytes=3 * now, head=True)
-        head = replace(head, read_ahead_bytes=ahead)
-        state = find_bottleneck(state, view(head, now=now, held_bytes=own, received_bytes=own))
+        root = Neighbour("root", precedes=True, held_bytes=3 * now, is_root=True)
+        root = replace(root, read_ahead_bytes=ahead)
+        state = find_bottleneck(state, facts(root, now=now, held_bytes=own, received_bytes=own))
     assert state.sources.hub == replaced
 
 
-def test_what_the_head_reads_ahead_during_a_trial_is_not_the_trials_gain():
-    state = LineState(0, sources=Sources("head"))
+def test_what_the_root_reads_ahead_during_a_speed_probe_is_not_the_probes_gain():
+    state = ChainState(0, sources=Sources("root"))
     for now, ahead in zip((0, 2, 4, 6), (0, 0, 0, 50), strict=True):
-        head = Neighbour("head", precedes=True, held_bytes=100 * now, head=True)
-        head = replace(head, read_ahead_bytes=ahead)
-        seen = view(head, now=now, held_bytes=10 * now, received_bytes=10 * now)
+        root = Neighbour("root", precedes=True, held_bytes=100 * now, is_root=True)
+        root = replace(root, read_ahead_bytes=ahead)
+        seen = facts(root, now=now, held_bytes=10 * now, received_bytes=10 * now)
         state = find_bottleneck(state, seen)
     assert not state.sources.hub
 
 
 @pytest.mark.parametrize(("read_ahead_mib", "shared"), [(0, True), (44, False)])
-def test_a_head_keeps_the_shares_that_it_has_nearly_read(read_ahead_mib, shared):
+def test_a_root_keeps_the_shares_that_it_has_nearly_read(read_ahead_mib, shared):
     helper = Neighbour("b", precedes=False, held_bytes=12 << 20, can_help=True)
-    state = LineState(0, sources=Sources(hub=True))
+    state = ChainState(0, sources=Sources(hub=True))
     for now, mib in [(0, 40), (4, 37)]:
-        seen = view(helper, now=now, size_bytes=160 << 20, missing=[mib << 20] * 4)
+        seen = facts(helper, now=now, size_bytes=160 << 20, missing=[mib << 20] * 4)
         state = share_out(state, replace(seen, read_ahead_bytes=read_ahead_mib << 20))
     assert bool(state.sharing.helpers) == shared
 
 
 @pytest.mark.parametrize(("trial_bytes", "replaced"), [(11, False), (30, True)])
-def test_a_head_is_not_blamed_for_helpers_that_have_just_begun(trial_bytes, replaced):
-    """A node that doubles its speed by trying the hub does not always replace the chain's head.
+def test_a_root_is_not_blamed_for_helpers_that_have_just_begun(probe_bytes, replaced):
+    """A node that doubles its speed by trying the hub does not always replace the chain's root.
 
-    If the head, the first node, has just asked it to fetch some files from the hub, that explains
+    If the root, the first node, has just asked it to fetch some files from the hub, that explains
     the gain. The node then takes over only if it gains much more.
     """
-    state = LineState(0, sources=Sources("head"))
-    for now, own in zip((0, 2, 4, 6), (0, 6, 12, 12 + trial_bytes), strict=True):
-        head = Neighbour("head", precedes=True, held_bytes=3 * now, head=True, has_helpers=now > 2)
-        seen = view(head, now=now, held_bytes=own, received_bytes=own, share=0)
+    state = ChainState(0, sources=Sources("root"))
+    for now, own in zip((0, 2, 4, 6), (0, 6, 12, 12 + probe_bytes), strict=True):
+        root = Neighbour(
+            "root", precedes=True, held_bytes=3 * now, is_root=True, has_helpers=now > 2
+        )
+        seen = facts(root, now=now, held_bytes=own, received_bytes=own, share=0)
         state = find_bottleneck(state, seen)
     assert state.sources.hub == replaced
 
 
 @pytest.mark.parametrize(("its_source", "stays"), [("own", True), ("", False)])
-def test_a_former_helper_that_is_ahead_does_not_displace_its_head(its_source, stays):
+def test_a_former_helper_that_is_ahead_does_not_displace_its_root(its_source, stays):
     """The node at the hub does not switch to a peer with more bytes that is downstream of it.
 
     In such a cycle, no node would download from the hub.
     """
     second = Neighbour("b", precedes=False, held_bytes=100, source=its_source)
     ahead = Neighbour("c", precedes=False, held_bytes=300, has_new_bytes=True, source="b")
-    state = choose(LineState(0, sources=Sources(hub=True)), view(ahead, second))
-    assert state.head == stays
+    state = choose(ChainState(0, sources=Sources(hub=True)), facts(ahead, second))
+    assert state.is_root == stays
 
 
 @pytest.mark.parametrize(("end_bytes", "followed"), [(95, "end"), (10, "second")])
-def test_a_node_joins_the_end_of_a_line_unless_the_end_is_far_behind(end_bytes, followed):
+def test_a_node_joins_the_end_of_a_chain_unless_the_end_is_far_behind(end_bytes, followed):
     """A new node reads from the last node of the peer chain, or an earlier one if the last lags."""
     ahead = {"precedes": True, "held_bytes": 110, "has_new_bytes": True}
-    line = view(
-        Neighbour("head", **ahead, head=True, follower="second", last="end"),
+    chain = facts(
+        Neighbour("root", **ahead, is_root=True, downstream="second", last="end"),
         Neighbour("second", **ahead),
         Neighbour("end", precedes=False, held_bytes=end_bytes),
         now=10,
     )
-    assert choose(LineState(0), line).sources == Sources(followed)
+    assert choose(ChainState(0), chain).sources == Sources(followed)
 
 
 def test_nodes_spread_evenly_over_neighbours_and_ready_nodes() -> None:
@@ -378,33 +380,33 @@ def test_nodes_spread_evenly_over_neighbours_and_ready_nodes() -> None:
     [
         (Neighbour("a", precedes=True, held_bytes=100), Sources("a")),
         (Neighbour("a", precedes=False, held_bytes=100), Sources(hub=True)),
-        (Neighbour("a", precedes=False, held_bytes=100, head=True), Sources("a")),
-        (Neighbour("a", precedes=True, head=True), Sources(hub=True)),
+        (Neighbour("a", precedes=False, held_bytes=100, is_root=True), Sources("a")),
+        (Neighbour("a", precedes=True, is_root=True), Sources(hub=True)),
         (Neighbour("a", precedes=True, preparing=True), Sources("a")),
         (Neighbour("a", precedes=True, held_bytes=100, has_hub=False), Sources(hub=True)),
         (Neighbour("a", precedes=False, held_bytes=200, has_new_bytes=True), Sources("a")),
         (Neighbour("a", precedes=False, held_bytes=200, whole_only=True), Sources()),
     ],
-    ids=["earlier", "later", "head", "behind", "preparing", "no hub", "ahead", "whole only"],
+    ids=["earlier", "later", "root", "behind", "preparing", "no hub", "ahead", "whole only"],
 )
 def test_one_of_two_nodes_downloads_from_the_hub(other: Neighbour, sources: Sources) -> None:
-    assert choose(LineState(0), view(other)).sources == sources
+    assert choose(ChainState(0), facts(other)).sources == sources
 
 
 @pytest.mark.parametrize("position", [0, 1, 3])
-@pytest.mark.parametrize("why", ["a stuck head", "no API server"])
+@pytest.mark.parametrize("why", ["a stuck root", "no API server"])
 def test_stalled_nodes_fall_back_to_the_hub_one_after_another(position: int, why: str) -> None:
     """Without progress, a node turns to the hub after a delay that grows with its chain position.
 
     It then stays at the hub, and does not return to the stalled peer.
     """
-    stuck = Neighbour("a", precedes=True, has_lower_rank=True, held_bytes=100, head=True)
+    stuck = Neighbour("a", precedes=True, has_lower_rank=True, held_bytes=100, is_root=True)
     seen = (
-        view(stuck, position=position)
-        if "head" in why
-        else view(position=position, knows_line=lambda: False)
+        facts(stuck, position=position)
+        if "root" in why
+        else facts(position=position, knows_chain=lambda: False)
     )
-    state = choose(LineState(0), seen)
+    state = choose(ChainState(0), seen)
     due = STALL_SECONDS * max(position, 1)
     assert not choose(state, replace(seen, now=due - 1)).sources.hub
     state = choose(state, replace(seen, now=due))
@@ -412,6 +414,6 @@ def test_stalled_nodes_fall_back_to_the_hub_one_after_another(position: int, why
 
 
 def test_a_slow_ready_node_is_used_if_no_other_source_is_left() -> None:
-    state = LineState(0, passed=Cooldowns({"a": STALL_SECONDS}))
-    assert choose(state, view(ready=["a"], has_hub=False)).sources == Sources(ready=("a",))
-    assert choose(state, view(has_hub=False)).stranded
+    state = ChainState(0, passed=Cooldowns({"a": STALL_SECONDS}))
+    assert choose(state, facts(ready=["a"], has_hub=False)).sources == Sources(ready=("a",))
+    assert choose(state, facts(has_hub=False)).stranded

@@ -9,11 +9,11 @@ from math import ceil, inf
 from operator import add, sub
 from typing import Final
 
-from gpustack_delivery.decisions.line import shares
-from gpustack_delivery.decisions.line.patience import Patience
-from gpustack_delivery.decisions.line.state import (
-    Follower,
-    LineState,
+from gpustack_delivery.decisions.chain import shares
+from gpustack_delivery.decisions.chain.stall_budget import StallBudget
+from gpustack_delivery.decisions.chain.state import (
+    ChainState,
+    DownstreamPeer,
     Sources,
 )
 from tests.network.faults import Fault, Link, Way
@@ -48,9 +48,9 @@ class Node:
     status: str = ""
     reviewed_until: dict[str, float] = field(default_factory=dict)
     # What other nodes learn from it.
-    follower: Follower | None = None
+    downstream: DownstreamPeer | None = None
     followed_at: float = 0
-    state: LineState | None = None
+    state: ChainState | None = None
     stalled: bool | None = None
     # The thread that chooses its sources.
     others: list[str] = field(default_factory=list)
@@ -74,11 +74,11 @@ class Node:
     asked: set[str] = field(default_factory=set)
     # Its watchdog.
     in_use: tuple[Sources, ...] = (Sources(),)
-    patience: Patience = field(default_factory=Patience)
+    stall_budget: StallBudget = field(default_factory=StallBudget)
     next_tick: float = 0
     heard: tuple[float, bool | None] = (-inf, None)
     announced: dict[str, tuple[int, ...]] = field(default_factory=dict)
-    trial_share: int | None = None
+    probe_share: int | None = None
     helpers: dict[int, str] = field(default_factory=dict)
     lease: shares.Lease | None = None
     lease_ends_at: float = -inf
@@ -137,8 +137,8 @@ class Network:
     def _from_hub(self, node: Node) -> list[int]:
         """Return how many bytes of each file a node may request from the hub."""
         missing = list(map(sub, self.sizes, node.offsets))
-        if node.in_use[-1].hub and node.trial_share is not None:
-            return [size if share == node.trial_share else 0 for share, size in enumerate(missing)]
+        if node.in_use[-1].hub and node.probe_share is not None:
+            return [size if share == node.probe_share else 0 for share, size in enumerate(missing)]
         if node.in_use[0].hub or node.in_use[-1].hub:
             return [0 if share in node.helpers else size for share, size in enumerate(missing)]
         helps = self.now < node.lease_ends_at and node.in_use[0].nodes

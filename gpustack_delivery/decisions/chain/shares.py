@@ -1,17 +1,17 @@
-"""Lets the nodes of a line share the download from the hub.
+"""Lets the nodes of a chain share the download from the hub.
 
 Hubs and buckets limit each connection or each client, so four nodes get four times as much as one.
-The files are therefore split into `SHARES`. The head gives a share each to up to three *helpers*,
-which download it with their own credentials. The head reads those files from the helpers, and the
-line carries them on as usual. The hub still sends each byte once.
+The files are therefore split into `SHARES`. The root gives a share each to up to three *helpers*,
+which download it with their own credentials. The root reads those files from the helpers, and the
+chain carries them on as usual. The hub still sends each byte once.
 
-Only the head decides, and it remains responsible for every file. It takes a share back from a
+Only the root decides, and it remains responsible for every file. It takes a share back from a
 helper that is slower than itself, so no node has to wait for a late, slow, dead or older one. A
-helper stays close to what the head has read, so little is lost if either of them fails.
+helper stays close to what the root has read, so little is lost if either of them fails.
 
-The head's reads take a part of each helper's uplink. If the hub alone fills a node's link, that
-gains nothing, and the nodes behind a helper cannot keep up. So when the end of the line is far
-behind, the head pauses sharing once to measure itself, and goes on alone if it is about as fast.
+The root's reads take a part of each helper's uplink. If the hub alone fills a node's link, that
+gains nothing, and the nodes behind a helper cannot keep up. So when the end of the chain is far
+behind, the root pauses sharing once to measure itself, and goes on alone if it is about as fast.
 """
 
 from __future__ import annotations
@@ -20,28 +20,28 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS
-from gpustack_delivery.decisions.line.state import (
+from gpustack_delivery.decisions.chain.slow_sources import FAILED_COOLDOWN_SECONDS
+from gpustack_delivery.decisions.chain.speed_probes import CLEARLY_FASTER, LONG_SECONDS
+from gpustack_delivery.decisions.chain.state import (
     LEVEL_PART,
     PERIOD_SECONDS,
     SLOW_HOP_SECONDS,
-    LineState,
+    ChainFacts,
+    ChainState,
     Neighbour,
     Sharing,
-    View,
     visible,
 )
-from gpustack_delivery.decisions.line.trials import CLEARLY_FASTER, LONG_SECONDS
 
 SHARES: Final = 4
 LEASE_SECONDS: Final = 3.0
-"""How long a helper goes on after the head has last asked it to."""
+"""How long a helper goes on after the root has last asked it to."""
 SMALLEST_SHARE_BYTES: Final = 16 << 20
-_SLOWEST_HELPER: Final = 0.6  # of the head's own speed
+_SLOWEST_HELPER: Final = 0.6  # of the root's own speed
 _ARREARS_SECONDS: Final = 5.0  # of that speed; bytes arrive in bursts, and a helper starts later
 _WORTHWHILE_SECONDS: Final = 10.0  # handing over a begun share repeats about a second of it
-_LONGEST_LEAD_BYTES: Final = 1 << 30  # more than a large node gets between two polls of the head
-_MOST_DISMISSED: Final = 2  # after that, the limit is probably the head's own link
+_LONGEST_LEAD_BYTES: Final = 1 << 30  # more than a large node gets between two polls of the root
+_MOST_DISMISSED: Final = 2  # after that, the limit is probably the root's own link
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,25 +82,25 @@ def split(sizes: Sequence[int]) -> list[int]:
     return shares
 
 
-def share_out(state: LineState, view: View) -> LineState:
+def share_out(state: ChainState, facts: ChainFacts) -> ChainState:
     """Decide which peers (helpers) fetch which shares of the files from the hub for this node.
 
     Call this after `choice.choose`.
     """
     # Helpers would fetch from the hub what this node takes from other trees. And if the
-    # others cannot look this node up, they have a head of their own.
-    if not state.sources.hub or view.detour or view.other_tree_nodes or view.unlisted:
+    # others cannot look this node up, they have a root of their own.
+    if not state.sources.hub or facts.fallback or facts.other_tree_nodes or facts.unlisted:
         return replace(state, sharing=Sharing(dismissed=state.sharing.dismissed))
-    missing = view.missing
-    sharing = _count_arrears(state.sharing, view.now, missing)
+    missing = facts.missing
+    sharing = _count_arrears(state.sharing, facts.now, missing)
     busy = {share: node for share, node in sharing.helpers.items() if missing[share]}
-    failed = [node for node in busy.values() if _has_failed(visible(state, view, node), sharing)]
+    failed = [node for node in busy.values() if _has_failed(visible(state, facts, node), sharing)]
     helpers = {share: node for share, node in busy.items() if node not in failed}
-    dismissed = sharing.dismissed.plus(failed, view.now, FAILED_COOLDOWN_SECONDS)
-    sharing = _pause_once(state, view, replace(sharing, helpers=helpers, dismissed=dismissed))
+    dismissed = sharing.dismissed.plus(failed, facts.now, FAILED_COOLDOWN_SECONDS)
+    sharing = _pause_once(state, facts, replace(sharing, helpers=helpers, dismissed=dismissed))
     # `zip` stops before it looks at any node if there is no share to give away.
     appointed = zip(
-        _spare_shares(state, view, sharing), _candidates(state, view, sharing), strict=False
+        _spare_shares(state, facts, sharing), _candidates(state, facts, sharing), strict=False
     )
     return replace(state, sharing=replace(sharing, helpers={**sharing.helpers, **dict(appointed)}))
 
@@ -117,12 +117,12 @@ def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
     return arrears > sharing.own_speed * _ARREARS_SECONDS
 
 
-def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
+def _pause_once(state: ChainState, facts: ChainFacts, sharing: Sharing) -> Sharing:
     """Stop delegating files to peers if the last node in the download chain lags far behind.
 
     This happens once, in a long download, so that this node can measure its speed without help.
     """
-    seconds = view.now - state.sharing.reviewed_at
+    seconds = facts.now - state.sharing.reviewed_at
     if sharing.shared_speed or not sharing.helpers or seconds < PERIOD_SECONDS / 2:
         return sharing
     # A late helper spends its first period catching up, in which sharing seems to gain nothing.
@@ -130,21 +130,21 @@ def _pause_once(state: LineState, view: View, sharing: Sharing) -> Sharing:
     if helpers_are_new:
         return sharing
     # The average would be too low after a slow start, and the last period after a hiccup.
-    average = view.received_bytes / max(view.now - view.began_at, PERIOD_SECONDS)
+    average = facts.received_bytes / max(facts.now - facts.began_at, PERIOD_SECONDS)
     speed = max(average, (sum(state.sharing.missing) - sum(sharing.missing)) / seconds)
     if not 0 < speed * LONG_SECONDS <= sum(sharing.missing):
         return sharing
-    if view.last in {"", view.node}:
+    if facts.last in {"", facts.node}:
         return sharing
-    # A node that the head passes over counts too, since a helper may be what slows it down.
-    last = view.see(view.last)
-    line_seconds = len(view.others) * SLOW_HOP_SECONDS + _ARREARS_SECONDS
-    if last is None or view.held_bytes - last.held_bytes <= speed * line_seconds:
+    # A node that the root passes over counts too, since a helper may be what slows it down.
+    last = facts.see(facts.last)
+    chain_seconds = len(facts.others) * SLOW_HOP_SECONDS + _ARREARS_SECONDS
+    if last is None or facts.held_bytes - last.held_bytes <= speed * chain_seconds:
         return sharing
     return Sharing(
         dismissed=sharing.dismissed,
         shared_speed=speed,
-        reviewed_at=view.now,
+        reviewed_at=facts.now,
         missing=sharing.missing,
     )
 
@@ -164,7 +164,7 @@ def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Shar
     if not before:
         return sharing
     gains = [max(then - left, 0) for then, left in zip(before, missing, strict=True)]
-    expected = sharing.own_speed * seconds  # what an idle head could have got
+    expected = sharing.own_speed * seconds  # what an idle root could have got
     own = [share for share in range(SHARES) if before[share] and share not in sharing.helpers]
     if own:
         own_bytes = sum(gains[share] for share in own)
@@ -181,41 +181,41 @@ def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Shar
     return replace(sharing, arrears=arrears)
 
 
-def _spare_shares(state: LineState, view: View, sharing: Sharing) -> list[int]:
+def _spare_shares(state: ChainState, facts: ChainFacts, sharing: Sharing) -> list[int]:
     """Return the shares (groups of files) worth delegating to peers; never the largest one.
 
     Where all nodes share one link to the hub, helpers gain nothing, and their unfinished requests
-    delay the line. That shows only in a small tree, so the head measures its own speed before it
+    delay the chain. That shows only in a small tree, so the root measures its own speed before it
     gives a small share away.
     """
     if len(sharing.dismissed.until) >= _MOST_DISMISSED or _is_paused(sharing):
         return []
-    missing = view.missing
+    missing = facts.missing
     own = sorted(set(range(SHARES)) - sharing.helpers.keys(), key=lambda share: -missing[share])
     least_bytes: float = _LONGEST_LEAD_BYTES
     measured_seconds = sharing.own_seconds
     if any(state.passed):
-        # The helpers of a head that was passed over use that link until their leases end.
+        # The helpers of a root that was passed over use that link until their leases end.
         measured_seconds -= LEASE_SECONDS
     if measured_seconds > LEASE_SECONDS:
-        # What the head has read ahead is part of its speed, and would be sent again to a helper.
-        speed = sharing.own_speed + view.read_ahead_bytes / sharing.own_seconds
+        # What the root has read ahead is part of its speed, and would be sent again to a helper.
+        speed = sharing.own_speed + facts.read_ahead_bytes / sharing.own_seconds
         least_bytes = max(SMALLEST_SHARE_BYTES, speed * _WORTHWHILE_SECONDS)
     return [share for share in own[1:] if missing[share] >= least_bytes]
 
 
-def _candidates(state: LineState, view: View, sharing: Sharing) -> Iterator[str]:
+def _candidates(state: ChainState, facts: ChainFacts, sharing: Sharing) -> Iterator[str]:
     """Yield the idle peers that keep up with this node and could fetch from the hub for it.
 
-    A head's search begins at the end of the line, where the uplinks have room for a second reader.
-    Another head's helpers are not idle, unless this node has passed that head over. It then takes
+    A root's search begins at the end of the chain, where the uplinks have room for a second reader.
+    Another root's helpers are not idle, unless this node has passed that root over. It then takes
     them over, together with what they have fetched.
     """
-    least_bytes = view.size_bytes - sum(state.sharing.missing or sharing.missing)
-    for node in view.others:
-        if sharing.dismissed.has(node, view.now) or node in sharing.helpers.values():
+    least_bytes = facts.size_bytes - sum(state.sharing.missing or sharing.missing)
+    for node in facts.others:
+        if sharing.dismissed.has(node, facts.now) or node in sharing.helpers.values():
             continue
-        other = visible(state, view, node)
+        other = visible(state, facts, node)
         if other is None or other.silent:
             continue
         idle = not other.helps or node in state.sharing.helpers.values() or any(state.passed)

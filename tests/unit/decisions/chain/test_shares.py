@@ -1,8 +1,8 @@
-"""Tests how far a helper may run ahead of the head that reads from it."""
+"""Tests how far a helper may run ahead of the root that reads from it."""
 
 import pytest
 
-from gpustack_delivery.decisions.line.shares import Lease, may_fetch
+from gpustack_delivery.decisions.chain.shares import Lease, may_fetch
 
 MIB = 1 << 20
 

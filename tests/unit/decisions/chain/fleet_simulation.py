@@ -19,23 +19,30 @@ from math import inf
 from operator import gt, sub
 from typing import Final
 
-from gpustack_delivery.decisions.line import choice, order, patience, shares
-from gpustack_delivery.decisions.line.patience import Cause, Observation
-from gpustack_delivery.decisions.line.slow_sources import FAILED_COOLDOWN_SECONDS
-from gpustack_delivery.decisions.line.state import (
+from gpustack_delivery.decisions.chain import choice, order, shares, stall_budget
+from gpustack_delivery.decisions.chain.slow_sources import FAILED_COOLDOWN_SECONDS
+from gpustack_delivery.decisions.chain.speed_probes import begin_counting, find_bottleneck
+from gpustack_delivery.decisions.chain.stall_budget import Cause, Observation
+from gpustack_delivery.decisions.chain.state import (
     PERIOD_SECONDS,
-    Follower,
-    LineState,
+    ChainFacts,
+    ChainState,
+    DownstreamPeer,
     Neighbour,
     Sources,
-    View,
 )
-from gpustack_delivery.decisions.line.trials import begin_counting, find_bottleneck
 from gpustack_delivery.peers.steering import LOOKUP_SECONDS
 from gpustack_delivery.peers.tokens import CACHE_TTL_SECONDS
 from gpustack_delivery.peers.watchdog import RECHECK_SECONDS
 from tests.network.faults import Link, Way
-from tests.unit.decisions.line.simulated_network import ANSWERS, LINK, SILENT, Network, Node, beyond
+from tests.unit.decisions.chain.simulated_network import (
+    ANSWERS,
+    LINK,
+    SILENT,
+    Network,
+    Node,
+    beyond,
+)
 
 TICK: Final = 0.25
 """The default seconds per simulation step, which keeps tests quick; a real hop is shorter."""
@@ -103,7 +110,7 @@ class Fleet(Network):
         return {name: f"zone-{zone}" for name, zone in self.zones.items()}
 
     @cached_property
-    def _line(self) -> list[Node]:
+    def _chain(self) -> list[Node]:
         """Return the nodes in the order in which they pass the tree on, allowing for zones."""
         return sorted(self.nodes, key=lambda node: self._place(node, self._labels))
 
@@ -213,9 +220,9 @@ class Fleet(Network):
     def _steer(self, node: Node) -> None:
         if node.state is None:
             node.period_ends_at = node.next_tick = self.now + PERIOD_SECONDS
-            node.state = LineState(self.now)
+            node.state = ChainState(self.now)
             self._look_up(node)
-            self._use(node, choice.begin(self._view(node)))
+            self._use(node, choice.begin(self._facts(node)))
         if self.now < node.blocked_until:
             return
         if self.now >= node.period_ends_at:
@@ -224,13 +231,13 @@ class Fleet(Network):
             follows = node.state.sources.followed and not node.lookup_failed
             if self.now >= node.next_lookup and not follows:
                 self._look_up(node)
-            node.state = find_bottleneck(node.state, self._view(node))
+            node.state = find_bottleneck(node.state, self._facts(node))
         if node.must_choose:
             self._choose(node)
 
     def _choose(self, node: Node) -> None:
         while True:
-            state = choice.choose(node.state, self._view(node))
+            state = choice.choose(node.state, self._facts(node))
             if state.needs_lookup and not node.lookup_failed and node.looked_up_at < self.now:
                 self._look_up(node)
                 continue
@@ -238,10 +245,10 @@ class Fleet(Network):
             valid = all(self._answers(node, self._by_name[name]) for name in state.sources.ready)
             if valid or self._peers_lack_api_server(node):
                 break
-        view = self._view(node)
-        node.state = begin_counting(state, view)
+        facts = self._facts(node)
+        node.state = begin_counting(state, facts)
         if len(self.sizes) > 1:
-            node.state = shares.share_out(node.state, view)
+            node.state = shares.share_out(node.state, facts)
         node.must_choose = False
         self._use(node, node.state)
 
@@ -253,7 +260,7 @@ class Fleet(Network):
             node.api_failed = True
             node.next_lookup = self.now + seconds + RECHECK_SECONDS
             node.confirmed_at = -inf
-            node.next_check = self.now + seconds + patience.TICK_SECONDS
+            node.next_check = self.now + seconds + stall_budget.TICK_SECONDS
             self._block(node, seconds)
             return
         if node.api_failed:
@@ -261,10 +268,10 @@ class Fleet(Network):
         downloading = (other for other in self.nodes if other.status == "Downloading")
         node.uses_zones = bool(self.zones) and all(n.knows_zones for n in (node, *downloading))
         zones = self._zones_of(node)
-        line = self._line if zones else self.nodes
-        index = line.index(node)
-        before = [n.name for n in line[:index] if n.status == "Downloading"]
-        after = [n.name for n in line[index + 1 :] if n.status == "Downloading"]
+        chain = self._chain if zones else self.nodes
+        index = chain.index(node)
+        before = [n.name for n in chain[:index] if n.status == "Downloading"]
+        after = [n.name for n in chain[index + 1 :] if n.status == "Downloading"]
         node.others, node.position = [*before[::-1], *after[::-1]], len(before)
         ready = (other.name for other in self.nodes if other.status == "Ready")
         node.ready = order.reading_order(node.name, ready, zones)
@@ -296,7 +303,7 @@ class Fleet(Network):
             node.source_is_slow = source.state and source.state.slow
             node.must_choose |= bool(followed and node.source_is_slow and not was_slow)
             node.heard = self.now, source.stalled if followed else None
-            node.stalled = patience.report(node.patience, source_stalled=node.heard[1])
+            node.stalled = stall_budget.report(node.stall_budget, source_stalled=node.heard[1])
             if share is not None:
                 source.lease = shares.Lease(share, self.sizes[share] - node.offsets[share])
                 source.lease_ends_at = self.now + shares.LEASE_SECONDS
@@ -304,21 +311,21 @@ class Fleet(Network):
                 self._follow(node, source)
 
     def _follow(self, node: Node, source: Node) -> None:
-        last = self._line_of(node)[1] or node.name
+        last = self._chain_of(node)[1] or node.name
         passed = frozenset(node.state.passed)
-        passed |= node.failing & {self._line_of(source)[0]}
-        wanted = Follower(node.name, last, node.held, passed, node.state.slow)
-        known = source.follower if self._line_of(source)[0] else None
-        source.follower = choice.first_follower(known, wanted, self.size)
-        if source.follower is wanted:
+        passed |= node.failing & {self._chain_of(source)[0]}
+        wanted = DownstreamPeer(node.name, last, node.held, passed, node.state.slow)
+        known = source.downstream if self._chain_of(source)[0] else None
+        source.downstream = choice.first_downstream(known, wanted, self.size)
+        if source.downstream is wanted:
             source.followed_at = self.now
 
-    def _line_of(self, node: Node) -> tuple[str, str]:
-        if node.follower is None or self.now > node.followed_at + 1:
+    def _chain_of(self, node: Node) -> tuple[str, str]:
+        if node.downstream is None or self.now > node.followed_at + 1:
             return "", ""
-        return node.follower.node, node.follower.last
+        return node.downstream.node, node.downstream.last
 
-    def _view(self, node: Node) -> View:
+    def _facts(self, node: Node) -> ChainFacts:
         def see(name: str) -> Neighbour | None:
             node.asked.add(name)
             other = self._by_name[name]
@@ -326,8 +333,8 @@ class Fleet(Network):
             has_report = name in node.heard_from if silent else self._answers(node, other)
             if not has_report:
                 return None
-            state = other.state or LineState(0)
-            follower, last = self._line_of(other)
+            state = other.state or ChainState(0)
+            downstream, last = self._chain_of(other)
             return Neighbour(
                 name,
                 precedes=self._precedes(other, node),
@@ -335,22 +342,22 @@ class Fleet(Network):
                 silent=silent,
                 held_bytes=other.held,
                 has_new_bytes=any(map(gt, other.offsets, node.offsets)),
-                head=state.head,
+                is_root=state.is_root,
                 source=state.sources.followed,
-                follower=follower,
+                downstream=downstream,
                 last=last,
                 passed=tuple(state.passed),
                 slow=state.slow,
-                can_help=not (state.head or state.slow),
+                can_help=not (state.is_root or state.slow),
                 helps=self.now < other.lease_ends_at,
                 has_helpers=bool(state.sharing.helpers),
             )
 
-        def knows_line() -> bool:
+        def knows_chain() -> bool:
             fresh = node.has_gathered and node.looked_up_at >= self.now - PERIOD_SECONDS / 2
             return fresh and not self._peers_lack_api_server(node)
 
-        return View(
+        return ChainFacts(
             node=node.name,
             now=self.now,
             size_bytes=self.size,
@@ -361,36 +368,38 @@ class Fleet(Network):
             ready=[name for name in node.ready if node.skipped.get(name, 0) <= self.now],
             see=see,
             position=node.position,
-            knows_line=knows_line,
+            knows_chain=knows_chain,
             zones=self._zones_of(node),
             missing=list(map(sub, self.sizes, node.offsets)),
-            stalled=node.patience.stall is not None,
-            detour=node.patience.detour,
+            stalled=node.stall_budget.stall is not None,
+            fallback=node.stall_budget.fallback,
             began_at=node.starts_at + PERIOD_SECONDS,
             unlisted=not node.status,
             share=node.lease.share if self.now < node.lease_ends_at else None,
-            last=self._line_of(node)[1],
+            last=self._chain_of(node)[1],
         )
 
     # A node's watchdog.
 
-    def _use(self, node: Node, state: LineState) -> None:
-        if not (node.patience.detour or (node.in_use[0].hub and state.sources == Sources())):
-            node.in_use = (state.sources, state.trial)
+    def _use(self, node: Node, state: ChainState) -> None:
+        if not (node.stall_budget.fallback or (node.in_use[0].hub and state.sources == Sources())):
+            node.in_use = (state.sources, state.probe)
             node.helpers = state.sharing.helpers
-            node.trial_share = state.trial_share
+            node.probe_share = state.probe_share
 
     def _watch(self, node: Node) -> None:
         if self.now >= node.next_tick:
-            node.next_tick += patience.TICK_SECONDS
+            node.next_tick += stall_budget.TICK_SECONDS
             seen = self._observation(node)
-            node.patience = patience.observe(node.patience, seen)
-            node.stalled = patience.report(node.patience, source_stalled=seen.source_stalled)
-            if node.patience.detour:
+            node.stall_budget = stall_budget.observe(node.stall_budget, seen)
+            node.stalled = stall_budget.report(
+                node.stall_budget, source_stalled=seen.source_stalled
+            )
+            if node.stall_budget.fallback:
                 node.in_use = (Sources(hub=True),)
                 node.helpers = {}
-                node.trial_share = None
-        stall = node.patience.stall
+                node.probe_share = None
+        stall = node.stall_budget.stall
         if stall and node.confirmed_at < stall.noticed_at and self.now >= node.next_check:
             links = [Link.API] if stall.cause is Cause.NO_SOURCE else [Link.API, Link.HUB]
             if all(self._way(node, link) in {None, Way.CRAWLING} for link in links):
@@ -401,7 +410,7 @@ class Fleet(Network):
 
     def _observation(self, node: Node) -> Observation:
         (heard_at, stalled), peers = node.heard, self._peers(node)
-        heard = bool(peers) and self.now - heard_at <= patience.WINDOW_SECONDS
+        heard = bool(peers) and self.now - heard_at <= stall_budget.WINDOW_SECONDS
         backlog = max((sum(beyond(one, node.offsets)) for one in peers.values()), default=0)
         return Observation(
             now=self.now,

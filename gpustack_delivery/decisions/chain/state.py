@@ -1,8 +1,8 @@
 """The inputs and the state of the rules for choosing a peer.
 
-For each decision the caller builds a `View` of what the node knows, in which other nodes appear as
-`Neighbour` reports. It passes that view and the previous `LineState` to the rules, and gets a new
-`LineState`, whose `Sources` say where to read. All of these objects are immutable.
+For each decision the caller gathers in `ChainFacts` what the node knows, in which other nodes
+appear as `Neighbour` reports. It passes those facts and the previous `ChainState` to the rules, and
+gets a new `ChainState`, whose `Sources` say where to read. All of these objects are immutable.
 
 To *pass over* a node means to ignore it for five minutes, because it was found to be a bottleneck.
 Two nodes are *level* if their progress differs by no more than `LEVEL_PART` of the tree. Otherwise
@@ -16,9 +16,9 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.line.order import Zones
-from gpustack_delivery.decisions.line.patience import Detour
-from gpustack_delivery.decisions.line.slow_sources import BOTTLENECK_COOLDOWN_SECONDS, Cooldowns
+from gpustack_delivery.decisions.chain.order import Zones
+from gpustack_delivery.decisions.chain.slow_sources import BOTTLENECK_COOLDOWN_SECONDS, Cooldowns
+from gpustack_delivery.decisions.chain.stall_budget import OriginFallback
 
 PERIOD_SECONDS: Final = 2.0
 """How often sources are chosen and speeds are measured.
@@ -26,17 +26,17 @@ PERIOD_SECONDS: Final = 2.0
 A new download also waits this long for the nodes that started with it to write their statuses.
 """
 HOP_SECONDS: Final = 0.1
-"""The delay that each node adds to a line, as measured between real plugins."""
+"""The delay that each node adds to a chain, as measured between real plugins."""
 SLOW_HOP_SECONDS: Final = 3 * HOP_SECONDS
 """The longest delay of a node that is not at fault."""
 LEVEL_PART: Final = 1 / 32
 """The part of the tree by which two nodes may differ and still count as level."""
 READY_SOURCES: Final = 4
 """The largest number of peers with the whole tree that one node reads from at once."""
-READY_PER_LINE: Final = 2
-"""How many nodes with the whole tree feed one line. Heads do not load them evenly."""
+READY_PER_CHAIN: Final = 2
+"""How many nodes with the whole tree feed one chain. Roots do not load them evenly."""
 STEPS: Final = 3
-"""The most steps that a node goes up the line to try a source, or down it to find its place."""
+"""The most steps that a node goes up the chain to try a source, or down it to find its place."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,24 +44,24 @@ class Neighbour:
     """Another downloading node, according to its own report, which is not verified.
 
     Args:
-        precedes: whether its place in the line is before this node's (see `order`).
-        has_lower_rank: decides between two heads. Older plugins agree on it, but not on places.
+        precedes: whether its place in the chain is before this node's (see `order`).
+        has_lower_rank: decides between two roots. Older plugins agree on it, but not on places.
         silent: whether its latest response is overdue, so that this is the report before it.
         held_bytes: how many bytes it has.
         has_new_bytes: whether it has bytes that this node lacks and can read now.
-        head: whether it reads from the hub or from ready nodes, or has finished.
+        is_root: whether it reads from the hub or from ready nodes, or has finished.
         source: the node that it follows, or "".
-        follower: its first follower, or "".
-        last: the node at the end of the line behind that follower.
+        downstream: its first downstream peer, or "".
+        last: the node at the end of the chain behind that downstream peer.
         has_hub: whether it could read from the hub.
         preparing: whether it has yet to list the files and count the bytes that it has.
         whole_only: whether nothing can be read from it until it has the whole tree. That is true of
             any plugin that implements only the contract's routes.
         passed: the nodes that it passes over.
-        slow: see `LineState.slow`.
+        slow: see `ChainState.slow`.
         can_help: whether it would download a share from the hub (see `shares`).
         helps: whether it does so now.
-        has_helpers: whether it is a head that has given shares away.
+        has_helpers: whether it is a root that has given shares away.
         read_ahead_bytes: how many bytes it has received out of order, and cannot pass on yet.
     """
 
@@ -71,9 +71,9 @@ class Neighbour:
     silent: bool = False
     held_bytes: int = 0
     has_new_bytes: bool = False
-    head: bool = False
+    is_root: bool = False
     source: str = ""
-    follower: str = ""
+    downstream: str = ""
     last: str = ""
     has_hub: bool = True
     preparing: bool = False
@@ -87,13 +87,14 @@ class Neighbour:
 
 
 @dataclass(frozen=True, slots=True)
-class Follower:
+class DownstreamPeer:
     """A node that follows this one, as it described itself in its latest poll for progress.
 
     Args:
-        last: the node at the end of the line behind it, or the node itself if it has no follower.
+        last: the node at the end of the chain behind it, or the node itself if it has no downstream
+            peer.
         passed: the nodes that it passes over.
-        slow: see `LineState.slow`.
+        slow: see `ChainState.slow`.
     """
 
     node: str
@@ -104,7 +105,7 @@ class Follower:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class ChainFacts:
     """What a node knows about its download and its peers when it chooses its sources.
 
     Args:
@@ -118,18 +119,18 @@ class View:
         see: returns a node's report, and asks the node if necessary. It returns None if the node
             has failed or is not downloading the tree.
         position: how many downloading nodes precede this one.
-        knows_line: returns whether the view is complete enough to turn to the hub. The lookup must
-            be recent, and late enough to show all nodes that started with this one, and peers must
-            not be failing in numbers for lack of the API server.
+        knows_chain: returns whether the facts are complete enough to turn to the hub. The lookup
+            must be recent, and late enough to show all nodes that started with this one, and peers
+            must not be failing in numbers for lack of the API server.
         zones: the zone of each node that has one; empty if zones are not used.
         missing: how many bytes of each share the node lacks (see `shares`).
         other_tree_nodes: the nodes that send files of other trees in place of the hub.
-        stalled: whether `patience` counts the present time as lost to peers.
-        detour: set while `patience` keeps the node at the hub.
+        stalled: whether `stall_budget` counts the present time as lost to peers.
+        fallback: set while `stall_budget` keeps the node at the hub.
         began_at: when its first period ended.
-        share: the share that the node downloads for a head, or None.
+        share: the share that the node downloads for a root, or None.
         unlisted: whether its own status did not show this download at the latest lookup.
-        last: the node at the end of the line behind this one, or "".
+        last: the node at the end of the chain behind this one, or "".
         read_ahead_bytes: how many bytes have arrived behind a range that is still missing.
     """
 
@@ -143,12 +144,12 @@ class View:
     ready: Sequence[str]
     see: Callable[[str], Neighbour | None]
     position: int
-    knows_line: Callable[[], bool]
+    knows_chain: Callable[[], bool]
     zones: Zones = field(default_factory=dict)
     missing: Sequence[int] = ()
     other_tree_nodes: Sequence[str] = ()
     stalled: bool = False
-    detour: Detour | None = None
+    fallback: OriginFallback | None = None
     began_at: float = 0
     unlisted: bool = False
     share: int | None = None
@@ -166,7 +167,7 @@ class Sources:
     """Where to read: from one downloading node, from ready nodes, or from the hub. Or nowhere.
 
     Args:
-        branch: whether the node begins a branch, and so is meant to be a second follower.
+        branch: whether the node begins a branch, and so is meant to be a second downstream peer.
     """
 
     followed: str = ""
@@ -185,7 +186,7 @@ class ByteCounts:
     """How many bytes this node has received, and another node holds, at one time.
 
     Args:
-        has_helpers: whether the other node was a head with helpers at that time.
+        has_helpers: whether the other node was a root with helpers at that time.
         read_ahead: the bytes that the other node has received and cannot pass on yet.
     """
 
@@ -196,12 +197,12 @@ class ByteCounts:
     read_ahead: int = 0
 
     @classmethod
-    def of(cls, view: View, other: Neighbour | None) -> ByteCounts:
+    def of(cls, facts: ChainFacts, other: Neighbour | None) -> ByteCounts:
         """Return the current byte counts of this node and of `other` (0 if that is None)."""
         if other is None:
-            return cls(view.now, view.received_bytes, 0)
-        own = view.received_bytes
-        return cls(view.now, own, other.held_bytes, other.has_helpers, other.read_ahead_bytes)
+            return cls(facts.now, facts.received_bytes, 0)
+        own = facts.received_bytes
+        return cls(facts.now, own, other.held_bytes, other.has_helpers, other.read_ahead_bytes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,16 +215,16 @@ class Loss:
 
 @dataclass(frozen=True, slots=True)
 class Sharing:
-    """How a head shares the download from the hub (see `shares`).
+    """How a root shares the download from the hub (see `shares`).
 
     Args:
-        helpers: the node that downloads each share that the head has given away.
+        helpers: the node that downloads each share that the root has given away.
         dismissed: the nodes that get no share for a while.
-        shared_speed: the head's speed before sharing paused, or 0 if it has not.
-        arrears: by how many bytes each helper has fallen short of what the head expects.
-        reviewed_at: when the head last compared its helpers with itself.
+        shared_speed: the root's speed before sharing paused, or 0 if it has not.
+        arrears: by how many bytes each helper has fallen short of what the root expects.
+        reviewed_at: when the root last compared its helpers with itself.
         missing: how many bytes of each share it lacked then.
-        own_bytes: how many bytes of its own shares the head has got.
+        own_bytes: how many bytes of its own shares the root has got.
         own_seconds: how long it has worked on them.
     """
 
@@ -238,61 +239,61 @@ class Sharing:
 
     @property
     def own_speed(self) -> float:
-        """Return the bytes per second that the head itself gets from the hub, or 0 at first."""
+        """Return the bytes per second that the root itself gets from the hub, or 0 at first."""
         if not self.own_seconds:
             return 0
         return self.own_bytes / self.own_seconds
 
 
 @dataclass(frozen=True, slots=True)
-class LineState:
+class ChainState:
     """A node's sources, and what the rules remember from one call to the next.
 
     Args:
         moved_at: when `held_bytes` last changed.
-        trial: the additional source that the node reads from during this period, to measure it.
-        trial_skips: the nodes that it will pass over if the trial succeeds. Empty without a trial.
-        trial_share: the only share that the trial requests from the hub, or None for all of them.
+        probe: the additional source that the node reads from during this period, to measure it.
+        probe_skips: the nodes that it will pass over if the probe succeeds. Empty without a probe.
+        probe_share: the only share that the probe requests from the hub, or None for all of them.
         needs_lookup: whether the caller must look up the nodes before this one may use the hub.
         stranded: whether the node has no hub, and no other node can give it more bytes.
-        slow_until: until when the node belongs at the end of the line, because it was passed over
+        slow_until: until when the node belongs at the end of the chain, because it was passed over
             or could not keep up; 0 otherwise. This expires because the node may recover, or may
             have been no slower than the others.
         passed: the nodes that it passes over.
         counts: the byte counts at the ends of the last three periods in which bytes arrived.
-        steps: how many steps up the line its latest trial went.
-        speed_before_trial: its speed before the latest trial, or during it if that one succeeded.
+        steps: how many steps up the chain its latest probe went.
+        speed_before_probe: its speed before the latest probe, or during it if that one succeeded.
         loss: how far it has fallen behind the followed node in consecutive periods.
-        abandoned: the nodes that it read from before its current detour.
-        head_counts: up to two samples of its head's progress, to decide whether to branch.
+        abandoned: the nodes that it read from before its current origin fallback.
+        root_counts: up to two samples of its root's progress, to decide whether to branch.
     """
 
     moved_at: float
     held_bytes: int = 0
     sources: Sources = Sources()
-    trial: Sources = Sources()
-    trial_skips: tuple[str, ...] = ()
-    trial_share: int | None = None
+    probe: Sources = Sources()
+    probe_skips: tuple[str, ...] = ()
+    probe_share: int | None = None
     needs_lookup: bool = False
     stranded: bool = False
     slow_until: float = 0
     passed: Cooldowns[str] = field(default_factory=Cooldowns)
     counts: tuple[ByteCounts, ...] = ()
     steps: int = 0
-    speed_before_trial: float = inf
+    speed_before_probe: float = inf
     loss: Loss = Loss()
     abandoned: tuple[str, ...] = ()
-    head_counts: tuple[ByteCounts, ...] = ()
+    root_counts: tuple[ByteCounts, ...] = ()
     sharing: Sharing = field(default_factory=Sharing)
 
     @property
     def slow(self) -> bool:
-        """Return whether the node belongs at the end of the line, behind all faster nodes."""
+        """Return whether the node belongs at the end of the chain, behind all faster nodes."""
         return self.slow_until > 0
 
     @property
-    def head(self) -> bool:
-        """Return whether the node reads from outside the line: from the hub or from ready nodes."""
+    def is_root(self) -> bool:
+        """Return whether the node is the chain's root, and so reads from outside the chain."""
         return self.sources.hub or bool(self.sources.ready)
 
 
@@ -301,39 +302,39 @@ def is_behind(held_bytes: int, other_bytes: int, size_bytes: int) -> bool:
     return other_bytes - held_bytes > size_bytes * LEVEL_PART
 
 
-def with_sources(state: LineState, sources: Sources) -> LineState:
-    """Switch to other sources, and drop the trial and the measurements made with the old ones."""
+def with_sources(state: ChainState, sources: Sources) -> ChainState:
+    """Switch to other sources, and drop the speed probe and all that was measured so far."""
     if sources == state.sources:
         return state
-    return replace(without_trial(state), sources=sources, counts=(), loss=Loss())
+    return replace(without_probe(state), sources=sources, counts=(), loss=Loss())
 
 
-def without_trial(state: LineState) -> LineState:
+def without_probe(state: ChainState) -> ChainState:
     """Return the state without the additional source whose speed the node was testing."""
-    return replace(state, trial=Sources(), trial_skips=(), trial_share=None)
+    return replace(state, probe=Sources(), probe_skips=(), probe_share=None)
 
 
-def as_slow(state: LineState, view: View) -> LineState:
-    """Mark this node as slow, so that it moves to the end of the line."""
-    return replace(state, slow_until=view.now + BOTTLENECK_COOLDOWN_SECONDS)
+def as_slow(state: ChainState, facts: ChainFacts) -> ChainState:
+    """Mark this node as slow, so that it moves to the end of the chain."""
+    return replace(state, slow_until=facts.now + BOTTLENECK_COOLDOWN_SECONDS)
 
 
-def usable_ready(state: LineState, view: View) -> tuple[str, ...]:
+def usable_ready(state: ChainState, facts: ChainFacts) -> tuple[str, ...]:
     """Return the nodes that have the whole tree and are not in a cooldown for being slow."""
-    return tuple(node for node in view.ready if not state.passed.has(node, view.now))
+    return tuple(node for node in facts.ready if not state.passed.has(node, facts.now))
 
 
-def nearest_ready(state: LineState, view: View) -> tuple[str, ...]:
-    """Return the usable nodes with the whole tree; only this zone's, if it has `READY_PER_LINE`."""
-    ready = usable_ready(state, view)
-    near = view.in_zone(ready)
-    if len(near) >= READY_PER_LINE:
+def nearest_ready(state: ChainState, facts: ChainFacts) -> tuple[str, ...]:
+    """Return the usable ready nodes; only this zone's, if it has `READY_PER_CHAIN` of them."""
+    ready = usable_ready(state, facts)
+    near = facts.in_zone(ready)
+    if len(near) >= READY_PER_CHAIN:
         return near
     return ready
 
 
-def visible(state: LineState, view: View, node: str) -> Neighbour | None:
+def visible(state: ChainState, facts: ChainFacts, node: str) -> Neighbour | None:
     """Return a peer's progress report; None for "", this node, or a skipped or failed peer."""
-    if node in {"", view.node} or state.passed.has(node, view.now):
+    if node in {"", facts.node} or state.passed.has(node, facts.now):
         return None
-    return view.see(node)
+    return facts.see(node)

@@ -5,10 +5,10 @@ A peer is found to be slow in four ways:
 - A *late request* blocks a file's hash while another source in use is faster. The scheduler sees
   this in the speeds of single requests (`download.choosing`), and needs no cluster for it.
 - A *bottleneck* limits everything that a node receives. A followed node sends the bytes that it has
-  announced at full speed, however slowly it received them, so no request looks late. Only a trial
-  of another source reveals a bottleneck (`trials`).
-- A helper is *in arrears* if it delivers its share more slowly than the head would (`shares`).
-- A source *crawls* if it sends so little that it counts as broken (`patience`).
+  announced at full speed, however slowly it received them, so no request looks late. Only a speed
+  probe of another source reveals a bottleneck (`speed_probes`).
+- A helper is *in arrears* if it delivers its share more slowly than the root would (`shares`).
+- A source *crawls* if it sends so little that it counts as broken (`stall_budget`).
 
 The source is then avoided for a time, its *cooldown*. That time is fixed for a slow source. For a
 failed peer, `peers.neighbours` doubles it with each failure.
@@ -33,7 +33,7 @@ FAILED_COOLDOWN_SECONDS: Final = 60.0
 A helper that has failed gets no share for as long.
 """
 BOTTLENECK_COOLDOWN_SECONDS: Final = 300.0
-"""How long a node that slows its line down is ignored, or stays at the end of the line."""
+"""How long a node that slows its chain down is ignored, or stays at the end of the chain."""
 Key = TypeVar("Key", bound=Hashable)
 
 

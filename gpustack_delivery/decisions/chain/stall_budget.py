@@ -1,22 +1,22 @@
 """Limits the time that a download loses to broken peers.
 
-**A node counts the seconds in which its peers do not deliver. When that allowance is used up, it
-reads from the hub, whatever the rules of `choice` are waiting for.** The count looks only at the
+**A node counts the seconds in which its peers do not deliver. When its *stall budget* is used up,
+it reads from the hub, whatever the rules of `choice` are waiting for.** The count looks only at the
 bytes that arrive, so it does not matter how the peers fail, or how many of them do.
 
-A *stall* is a time in which peers do not deliver, and `_cause` says when that is so. A long line is
-no stall, and neither is a slow hub unless it crawls: a node that has everything its source offers
-relies on that source, which reports whether the line above it is stalled. All nodes behind a broken
-link therefore count at the same time. The node next to that link acts first, which usually ends the
-stall for the others.
+A *stall* is a time in which peers do not deliver, and `_cause` says when that is so. A long chain
+is no stall, and neither is a slow hub unless it crawls: a node that has everything its source
+offers relies on that source, which reports whether the chain above it is stalled. All nodes behind
+a broken link therefore count at the same time. The node next to that link acts first, which usually
+ends the stall for the others.
 
 A node leaves its peers only once it has *confirmed* that the API server and the hub respond, and a
 stall stops counting while they do not. An outage of either stalls every node, and is no reason for
 all of them to download their own copies.
 
-The time at the hub is a *detour*. It measures the hub, and ends early if the peers were about as
-fast. Otherwise the node returns to the rules of `choice` after a while. Each return to peers that
-are still broken costs a few more seconds, and makes the next detour ten times as long.
+The time at the hub is an *origin fallback*. It measures the hub, and ends early if the peers were
+about as fast. Otherwise the node returns to the rules of `choice` after a while. Each return to
+peers that are still broken costs a few more seconds, and makes the next fallback ten times as long.
 
 The functions change nothing and do no I/O. `peers.watchdog` calls `observe` once a second.
 """
@@ -29,24 +29,24 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
-from gpustack_delivery.decisions.line.slow_sources import CRAWL_BYTES_PER_SECOND, FASTER, is_slow
+from gpustack_delivery.decisions.chain.slow_sources import CRAWL_BYTES_PER_SECOND, FASTER, is_slow
 
 TICK_SECONDS: Final = 1.0
 WINDOW_SECONDS: Final = 3.0
 """Speeds are measured over this time, so a shorter pause is no stall."""
-ALLOWANCE_SECONDS: Final = 15.0
-"""How long all stalls of a download may last together before its first detour.
+BUDGET_SECONDS: Final = 15.0
+"""How long all stalls of a download may last together before its first fallback.
 
 The rest of the 30 seconds that the manual promises is left for two returns to broken peers.
 """
 SOURCE_SECONDS: Final = 10.0
 """How long one stall may last if the node's own source is its cause."""
-DETOUR_SECONDS: Final = 30.0
-"""The length of the first detour."""
+FALLBACK_SECONDS: Final = 30.0
+"""The length of the first fallback."""
 _RETURN_SECONDS: Final = 2.5  # less than any return to broken peers costs
 _DEFER_SECONDS: Final = 7.0
 _PROMPT_SECONDS: Final = 2.0  # a confirmation that takes longer shows an outage
-_FINISH_SECONDS: Final = 24.0  # a download that will end having lost less needs no detour
+_FINISH_SECONDS: Final = 24.0  # a download that will end having lost less needs no origin fallback
 _THROTTLED_PART: Final = 1 / 12  # a source that passes on less of what it receives is crawling
 _CROWDED_PART: Final = 0.7  # more than the half that each of two readers gets
 _SECONDS_PER_MEASURING_NODE: Final = 150.0
@@ -58,9 +58,9 @@ class Cause(Enum):
 
     NO_SOURCE = "no peer responds"
     SOURCE = "the peer that this node reads from sends too little"
-    UPSTREAM = "a node further up the line gets too little from its peer"
+    UPSTREAM = "a node further up the chain gets too little from its peer"
     CROWDED = "peers have failed, and the remaining ones may be slower than the hub"
-    SLOW_LINE = "the whole line is very slow"
+    SLOW_CHAIN = "the whole chain is very slow"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class Observation:
     Args:
         began_at: when the download began.
         received_bytes: how many bytes have arrived. Those that the hub has sent for a share or a
-            trial are left out, because they would hide a broken peer.
+            speed probe are left out, because they would hide a broken peer.
         missing_bytes: how many bytes the node still lacks.
         backlog_bytes: how many of those its peers offer it.
         at_hub: whether the node reads from the hub, and so does not depend on peers.
@@ -106,7 +106,7 @@ class Stall:
     """A time in which peers do not deliver.
 
     Args:
-        seconds: how much of it counts against the allowance so far.
+        seconds: how much of it counts against the budget so far.
         source_seconds: for how long its cause has been `Cause.SOURCE`.
     """
 
@@ -117,7 +117,7 @@ class Stall:
 
 
 @dataclass(frozen=True, slots=True)
-class Detour:
+class OriginFallback:
     """A time in which the node reads only from the hub.
 
     Args:
@@ -135,13 +135,13 @@ class Detour:
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
-    """The time that a download has lost to its peers, and its current stall or detour.
+class StallBudget:
+    """The time that a download has lost to its peers, and its current stall or origin fallback.
 
     Args:
         window: the observations of the last `WINDOW_SECONDS`, oldest first.
         lost_seconds: the cost of the stalls that have ended.
-        hub_speed: what the latest detour has measured, in bytes per second, or 0.
+        hub_speed: what the latest fallback has measured, in bytes per second, or 0.
         hub_slow_until: until when a hub that was as slow as the peers is assumed to remain so.
         source_speed: the highest speed at which the peers' offer has grown, or 0.
         relies_on_source: whether the node reads from a peer, and has no stall of its own.
@@ -153,133 +153,133 @@ class Patience:
     source_speed: float = 0
     relies_on_source: bool = False
     stall: Stall | None = None
-    detour: Detour | None = None
+    fallback: OriginFallback | None = None
     hub_slow_until: float = inf
 
 
-def observe(patience: Patience, seen: Observation) -> Patience:
-    """Add an observation: count the time lost to peers, and begin or end a detour if it is due."""
-    if patience.detour:
-        return _measure_hub(patience, patience.detour, seen)
+def observe(budget: StallBudget, seen: Observation) -> StallBudget:
+    """Add an observation: count the time lost to peers, and begin or end an origin fallback."""
+    if budget.fallback:
+        return _measure_hub(budget, budget.fallback, seen)
     if seen.at_hub:
-        return replace(_end_stall(patience), window=(seen,), relies_on_source=False)
+        return replace(_end_stall(budget), window=(seen,), relies_on_source=False)
     if seen.held_up:
-        return replace(patience, window=_paused(patience.window, seen.now), relies_on_source=False)
-    window = (*patience.window, seen)
+        return replace(budget, window=_paused(budget.window, seen.now), relies_on_source=False)
+    window = (*budget.window, seen)
     while len(window) > 2 and seen.now - window[1].now >= WINDOW_SECONDS:
         window = window[1:]
-    patience = replace(patience, window=window)
+    budget = replace(budget, window=window)
     if seen.now - window[0].now < WINDOW_SECONDS:
-        return replace(patience, relies_on_source=seen.has_source)
-    patience = replace(patience, source_speed=max(patience.source_speed, _source_speed(patience)))
-    return _update_stall(_forget_slow_hub(patience))
+        return replace(budget, relies_on_source=seen.has_source)
+    budget = replace(budget, source_speed=max(budget.source_speed, _source_speed(budget)))
+    return _update_stall(_forget_slow_hub(budget))
 
 
-def _update_stall(patience: Patience) -> Patience:
+def _update_stall(budget: StallBudget) -> StallBudget:
     """Begin, extend or end a stall according to the last `WINDOW_SECONDS`."""
-    seen = patience.window[-1]
-    cause = _cause(patience)
-    patience = replace(patience, relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE})
-    stall = patience.stall
+    seen = budget.window[-1]
+    cause = _cause(budget)
+    budget = replace(budget, relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE})
+    stall = budget.stall
     if stall and not _goes_on(stall, cause):
-        patience = _end_stall(patience)
-        # News of a repair further up arrives before its bytes. The line gets a new window to show
+        budget = _end_stall(budget)
+        # News of a repair further up arrives before its bytes. The chain gets a new window to show
         # them, or the next stall would begin with seconds that this one has counted already.
-        if stall.cause is Cause.UPSTREAM and patience.lost_seconds < ALLOWANCE_SECONDS:
-            return replace(patience, window=(seen,))
-    elif stall and _is_slow_line(stall) and cause is not Cause.SLOW_LINE:
-        # The slow hub may have failed since, so the new fault needs its own confirmation.
-        patience = replace(patience, stall=replace(stall, noticed_at=seen.now))
-    is_paused = _speed(patience.window[0], seen) == 0
-    if cause is None or (cause is Cause.SLOW_LINE and is_paused):
-        return patience
-    return _count_stall(patience, cause)
+        if stall.cause is Cause.UPSTREAM and budget.lost_seconds < BUDGET_SECONDS:
+            return replace(budget, window=(seen,))
+    elif stall and _is_slow_chain(stall) and cause is not Cause.SLOW_CHAIN:
+        # The slow hub may have failed since, so the new failure needs its own confirmation.
+        budget = replace(budget, stall=replace(stall, noticed_at=seen.now))
+    is_paused = _speed(budget.window[0], seen) == 0
+    if cause is None or (cause is Cause.SLOW_CHAIN and is_paused):
+        return budget
+    return _count_stall(budget, cause)
 
 
 def _goes_on(stall: Stall, cause: Cause | None) -> bool:
     """Return whether a download's stall continues, given the `cause` that is observed now."""
-    if cause is Cause.SLOW_LINE:
-        return _is_slow_line(stall)
+    if cause is Cause.SLOW_CHAIN:
+        return _is_slow_chain(stall)
     return cause is not None
 
 
-def report(patience: Patience, *, source_stalled: bool | None) -> bool | None:
-    """Return whether the line is stalled at or above this node, as its followers are told.
+def report(budget: StallBudget, *, source_stalled: bool | None) -> bool | None:
+    """Return whether the chain is stalled at or above this node, as its downstream peers are told.
 
-    None means that the node makes no claim, so its follower judges it by the bytes that it sends.
-    That is so for a node at the hub, and for any plugin up to version 0.3.0.
+    None means that the node makes no claim, so its downstream peer judges it by the bytes that it
+    sends. That is so for a node at the hub, and for any plugin up to version 0.3.0.
     """
-    if patience.relies_on_source:
+    if budget.relies_on_source:
         return bool(source_stalled)
-    if patience.stall:
+    if budget.stall:
         return True
     return None
 
 
-def confirms(patience: Patience, began_at: float, now: float) -> bool:
+def confirms(budget: StallBudget, began_at: float, now: float) -> bool:
     """Return whether a successful check of the API server and the hub puts the blame on peers.
 
     It does not if it took so long that the hub itself explains a stall that has since ended.
     """
-    lasts = patience.stall is not None and patience.stall.noticed_at <= began_at
+    lasts = budget.stall is not None and budget.stall.noticed_at <= began_at
     return lasts or now - began_at < WINDOW_SECONDS
 
 
-def _forget_slow_hub(patience: Patience) -> Patience:
-    """Forget an old measurement of a slow hub, so that very slow peers can cause a detour again.
+def _forget_slow_hub(budget: StallBudget) -> StallBudget:
+    """Forget an old measurement of a slow hub, so that very slow peers can be left again.
 
-    If the whole line crawls, the hub may have recovered for all but the head. It is enough that
+    If the whole chain crawls, the hub may have recovered for all but the root. It is enough that
     the first nodes find that out, and only a long download is worth the traffic.
     """
-    first = patience.window[0]
-    seen = patience.window[-1]
+    first = budget.window[0]
+    seen = budget.window[-1]
     lags = seen.missing_bytes > first.unoffered_bytes or seen.source_stalled
     speed = _speed(first, seen)
-    checks_head = seen.position <= 1 and seen.missing_bytes > speed * _REMEASURE_SECONDS
+    checks_root = seen.position <= 1 and seen.missing_bytes > speed * _REMEASURE_SECONDS
     if (
-        (lags or checks_head)
+        (lags or checks_root)
         and speed < CRAWL_BYTES_PER_SECOND
-        and seen.now >= patience.hub_slow_until
+        and seen.now >= budget.hub_slow_until
     ):
-        return replace(patience, hub_speed=0, hub_slow_until=inf)
-    return patience
+        return replace(budget, hub_speed=0, hub_slow_until=inf)
+    return budget
 
 
-def _cause(patience: Patience) -> Cause | None:
+def _cause(budget: StallBudget) -> Cause | None:
     """Return why the download was stalled in the last `WINDOW_SECONDS`, or None if it was not."""
-    first = patience.window[0]
-    seen = patience.window[-1]
+    first = budget.window[0]
+    seen = budget.window[-1]
     speed = _speed(first, seen)
-    # A node that has moved down the line cannot expect what its previous source offered.
+    # A node that has moved down the chain cannot expect what its previous source offered.
     keeps_up = seen.missing_bytes <= max(first.unoffered_bytes, seen.unoffered_bytes)
     if keeps_up and seen.source_stalled:
         return Cause.UPSTREAM
-    if speed >= _least_speed(patience):
-        return Cause.CROWDED if _is_crowded(patience) else None
+    if speed >= _least_speed(budget):
+        return Cause.CROWDED if _is_crowded(budget) else None
     if not seen.has_source:
         return Cause.NO_SOURCE
-    if not (keeps_up or _is_a_dip(patience, speed)):
+    if not (keeps_up or _is_a_dip(budget, speed)):
         return Cause.SOURCE
     if speed == 0 and seen.source_stalled is None:
         return Cause.SOURCE
-    return _slow_line_cause(patience, speed)
+    return _slow_chain_cause(budget, speed)
 
 
-def _is_a_dip(patience: Patience, speed: float) -> bool:
+def _is_a_dip(budget: StallBudget, speed: float) -> bool:
     """Return whether a downloading source has slowed too little, and too briefly, to be blamed.
 
-    On a slow network, a short pause or a second reader would otherwise look like a fault. The
+    On a slow network, a short pause or a second reader would otherwise look like a failure. The
     source must still send over a third of what it receives, and of the crawling speed. A dip that
     lasts lets the backlog grow, which ends the excuse.
     """
-    if patience.window[-1].backlog_bytes > speed * SOURCE_SECONDS:
+    if budget.window[-1].backlog_bytes > speed * SOURCE_SECONDS:
         return False
-    usual_speed = max(patience.source_speed, CRAWL_BYTES_PER_SECOND)
-    return patience.source_speed > 0 and not is_slow(speed, usual_speed)
+    usual_speed = max(budget.source_speed, CRAWL_BYTES_PER_SECOND)
+    return budget.source_speed > 0 and not is_slow(speed, usual_speed)
 
 
-def _slow_line_cause(patience: Patience, speed: float) -> Cause | None:
-    """Return `SLOW_LINE` if a slow node whose source is not to blame should try the hub.
+def _slow_chain_cause(budget: StallBudget, speed: float) -> Cause | None:
+    """Return `SLOW_CHAIN` if a slow node whose source is not to blame should try the hub.
 
     Either the hub is slow, or the nodes ahead all have bad links to it. Only trying the hub can
     tell. So few nodes try that it costs the hub about 3 % of a copy if it stays slow for everyone.
@@ -287,47 +287,47 @@ def _slow_line_cause(patience: Patience, speed: float) -> Cause | None:
     The flow pauses while the nodes ahead try the hub, so a pause does not end such a stall. Nor is
     it counted as lost time, because one of those nodes may have found a faster connection.
     """
-    seen = patience.window[-1]
+    seen = budget.window[-1]
     affordable = seen.missing_bytes > speed * _SECONDS_PER_MEASURING_NODE * seen.position
     # Bytes in a single tick are the beginning or the end of a flow, and say nothing of its speed.
-    byte_counts = {each.received_bytes for each in patience.window}
-    trickles = _is_slow_line(patience.stall) or len(byte_counts) > 2
+    byte_counts = {each.received_bytes for each in budget.window}
+    trickles = _is_slow_chain(budget.stall) or len(byte_counts) > 2
     if affordable and trickles and speed < CRAWL_BYTES_PER_SECOND:
-        return Cause.SLOW_LINE
+        return Cause.SLOW_CHAIN
     return None
 
 
-def _is_slow_line(stall: Stall | None) -> bool:
-    return stall is not None and stall.cause is Cause.SLOW_LINE
+def _is_slow_chain(stall: Stall | None) -> bool:
+    return stall is not None and stall.cause is Cause.SLOW_CHAIN
 
 
-def _least_speed(patience: Patience) -> float:
+def _least_speed(budget: StallBudget) -> float:
     """Return the bytes per second below which a download from peers may count as stalled."""
-    if patience.hub_speed:
-        return patience.hub_speed / FASTER
-    return max(CRAWL_BYTES_PER_SECOND, patience.source_speed * _THROTTLED_PART)
+    if budget.hub_speed:
+        return budget.hub_speed / FASTER
+    return max(CRAWL_BYTES_PER_SECOND, budget.source_speed * _THROTTLED_PART)
 
 
-def _is_crowded(patience: Patience) -> bool:
+def _is_crowded(budget: StallBudget) -> bool:
     """Return whether the remaining peers seem overloaded with readers after a peer has failed."""
-    first = patience.window[0]
-    seen = patience.window[-1]
+    first = budget.window[0]
+    seen = budget.window[-1]
     if not seen.peer_failed or seen.missing_bytes <= first.unoffered_bytes:
         return False
-    # On its way to the end of the line, a node shares each uplink even if no peer has failed.
-    if _has_moved_down(patience):
+    # On its way to the end of the chain, a node shares each uplink even if no peer has failed.
+    if _has_moved_down(budget):
         return False
-    # A ready node gives no hint at what is possible. Only a detour does.
-    possible = patience.hub_speed or patience.source_speed or inf
+    # A ready node gives no hint at what is possible. Only an origin fallback does.
+    possible = budget.hub_speed or budget.source_speed or inf
     return _speed(first, seen) < possible * _CROWDED_PART
 
 
-def _has_moved_down(patience: Patience) -> bool:
+def _has_moved_down(budget: StallBudget) -> bool:
     """Return whether the node has just changed to a source that has less of the tree."""
-    return _source_speed(patience) < 0
+    return _source_speed(budget) < 0
 
 
-def _source_speed(patience: Patience) -> float:
+def _source_speed(budget: StallBudget) -> float:
     """Return how many new bytes per second the peers have to offer.
 
     This is the lowest rate between recent observations, which ignores a jump after a change of
@@ -335,98 +335,100 @@ def _source_speed(patience: Patience) -> float:
     """
     return min(
         (earlier.unoffered_bytes - later.unoffered_bytes) / (later.now - earlier.now)
-        for earlier, later in pairwise(patience.window)
+        for earlier, later in pairwise(budget.window)
     )
 
 
-def _count_stall(patience: Patience, cause: Cause) -> Patience:
-    """Begin or extend a stall, and begin a detour if the download has lost too much time."""
-    window = patience.window
-    seen = patience.window[-1]
-    if patience.stall:
-        stall = patience.stall
+def _count_stall(budget: StallBudget, cause: Cause) -> StallBudget:
+    """Begin or extend a stall, and begin an origin fallback if the budget is used up."""
+    window = budget.window
+    seen = budget.window[-1]
+    if budget.stall:
+        stall = budget.stall
         seconds = seen.now - window[-2].now
     else:
         stall = Stall(cause, seen.now)
         seconds = WINDOW_SECONDS
     confirmed = seen.confirmed_at >= stall.noticed_at
     if not confirmed and seen.now - stall.noticed_at >= _PROMPT_SECONDS:
-        return replace(patience, stall=Stall(cause, stall.noticed_at))
+        return replace(budget, stall=Stall(cause, stall.noticed_at))
     source_seconds = 0.0
     if cause is Cause.SOURCE:
         source_seconds = stall.source_seconds + seconds
     stall = Stall(cause, stall.noticed_at, stall.seconds + seconds, source_seconds)
-    lost = patience.lost_seconds + stall.seconds
+    lost = budget.lost_seconds + stall.seconds
     speed = _speed(window[0], seen)
     ends_soon = seen.missing_bytes <= speed * (_FINISH_SECONDS - lost)
-    if ends_soon or not _is_detour_due(patience, stall):
-        return replace(patience, stall=stall)
-    returns = max(lost - ALLOWANCE_SECONDS, 0) // _RETURN_SECONDS
-    until = seen.now + DETOUR_SECONDS * 10 ** min(returns, 2)
-    if cause is Cause.UPSTREAM:  # the bytes that are still on their way down the line do not count
-        speed = min(speed, _least_speed(patience))
-    detour = Detour(cause, seen.now, until, speed)
-    return Patience((seen,), lost + TICK_SECONDS, patience.hub_speed, detour=detour)
+    if ends_soon or not _is_fallback_due(budget, stall):
+        return replace(budget, stall=stall)
+    returns = max(lost - BUDGET_SECONDS, 0) // _RETURN_SECONDS
+    until = seen.now + FALLBACK_SECONDS * 10 ** min(returns, 2)
+    if cause is Cause.UPSTREAM:  # the bytes that are still on their way down the chain do not count
+        speed = min(speed, _least_speed(budget))
+    fallback = OriginFallback(cause, seen.now, until, speed)
+    return StallBudget((seen,), lost + TICK_SECONDS, budget.hub_speed, fallback=fallback)
 
 
-def _is_detour_due(patience: Patience, stall: Stall) -> bool:
+def _is_fallback_due(budget: StallBudget, stall: Stall) -> bool:
     """Return whether the node has waited for its peers as long as it may."""
-    seen = patience.window[-1]
-    lost = patience.lost_seconds + stall.seconds
-    used_up = lost >= ALLOWANCE_SECONDS or stall.source_seconds >= SOURCE_SECONDS
+    seen = budget.window[-1]
+    lost = budget.lost_seconds + stall.seconds
+    used_up = lost >= BUDGET_SECONDS or stall.source_seconds >= SOURCE_SECONDS
     if not used_up or stall.seconds < WINDOW_SECONDS:
         return False
     confirmed = seen.confirmed_at >= stall.noticed_at
-    if stall.cause is not Cause.UPSTREAM or patience.hub_speed:
+    if stall.cause is not Cause.UPSTREAM or budget.hub_speed:
         return confirmed
-    # The fault is further up the line. Before its first detour, this node gives the node next to
-    # that fault some time to end the stall for everybody.
+    # The broken link is further up the chain. Before its first fallback, this node gives the node
+    # next to it some time to end the stall for everybody.
     if confirmed and stall.seconds >= _DEFER_SECONDS:
         return True
     # It gives no more than that in all. A series of broken links causes many short stalls, each of
     # which may end before it is confirmed, so an earlier one's confirmation is enough here.
     recently_confirmed = seen.now - seen.confirmed_at < _DEFER_SECONDS
-    return recently_confirmed and lost >= ALLOWANCE_SECONDS + _DEFER_SECONDS
+    return recently_confirmed and lost >= BUDGET_SECONDS + _DEFER_SECONDS
 
 
-def _end_stall(patience: Patience) -> Patience:
-    stall = patience.stall
-    lost = patience.lost_seconds
-    # A line that was slow only for a while costs nothing. Detours slow a shared link to the hub,
-    # and would otherwise cause more of themselves.
-    if stall and stall.seconds and not _is_slow_line(stall):
+def _end_stall(budget: StallBudget) -> StallBudget:
+    stall = budget.stall
+    lost = budget.lost_seconds
+    # A chain that was slow only for a while costs nothing. Origin fallbacks slow a shared link to
+    # the hub, and would otherwise cause more of themselves.
+    if stall and stall.seconds and not _is_slow_chain(stall):
         lost += stall.seconds + TICK_SECONDS  # it began and ended between two observations
-    return replace(patience, lost_seconds=lost, stall=None)
+    return replace(budget, lost_seconds=lost, stall=None)
 
 
-def _measure_hub(patience: Patience, detour: Detour, seen: Observation) -> Patience:
-    """Measure the hub's speed during a detour, in which the node reads only from the hub.
+def _measure_hub(budget: StallBudget, fallback: OriginFallback, seen: Observation) -> StallBudget:
+    """Measure the hub's speed during an origin fallback, in which the node reads only from the hub.
 
-    The detour ends when its time is up, or if the hub is not clearly faster than the peers.
+    The fallback ends when its time is up, or if the hub is not clearly faster than the peers.
     """
-    if detour.first is None:
-        if seen.received_bytes > patience.window[-1].received_bytes:
-            detour = replace(detour, first=seen)
-        elif detour.cause is Cause.NO_SOURCE and seen.now - detour.began_at >= SOURCE_SECONDS:
+    if fallback.first is None:
+        if seen.received_bytes > budget.window[-1].received_bytes:
+            fallback = replace(fallback, first=seen)
+        elif fallback.cause is Cause.NO_SOURCE and seen.now - fallback.began_at >= SOURCE_SECONDS:
             # The hub is silent too, so any peer is welcome.
-            detour = replace(detour, until=seen.now)
-    elif seen.now - detour.first.now >= WINDOW_SECONDS and _speed(detour.first, seen):
-        speed = _speed(detour.first, seen)
-        part = _CROWDED_PART if detour.cause is Cause.CROWDED else 1 / 2
-        if speed * part < detour.peer_speed:
-            return _excuse_peers(patience, seen, max(speed, detour.peer_speed))
-        patience = replace(patience, hub_speed=speed)
-        detour = replace(detour, faster=True)
+            fallback = replace(fallback, until=seen.now)
+    elif seen.now - fallback.first.now >= WINDOW_SECONDS and _speed(fallback.first, seen):
+        speed = _speed(fallback.first, seen)
+        part = _CROWDED_PART if fallback.cause is Cause.CROWDED else 1 / 2
+        if speed * part < fallback.peer_speed:
+            return _excuse_peers(budget, seen, max(speed, fallback.peer_speed))
+        budget = replace(budget, hub_speed=speed)
+        fallback = replace(fallback, faster=True)
         if seen.received_bytes > 2 * speed * (seen.now - seen.began_at):
             # The peers have saved more than they have cost, as they do if a fleet shares the hub.
-            patience = replace(patience, lost_seconds=0)
-            detour = replace(detour, until=min(detour.until, detour.began_at + DETOUR_SECONDS))
-    if seen.now >= detour.until:
-        return replace(patience, window=(seen,), detour=None)
-    return replace(patience, window=(seen,), detour=detour)
+            budget = replace(budget, lost_seconds=0)
+            fallback = replace(
+                fallback, until=min(fallback.until, fallback.began_at + FALLBACK_SECONDS)
+            )
+    if seen.now >= fallback.until:
+        return replace(budget, window=(seen,), fallback=None)
+    return replace(budget, window=(seen,), fallback=fallback)
 
 
-def _excuse_peers(patience: Patience, seen: Observation, speed: float) -> Patience:
+def _excuse_peers(budget: StallBudget, seen: Observation, speed: float) -> StallBudget:
     """Return the state for going back to the peers after the hub has proved not clearly faster.
 
     `speed` is the higher of the hub's and the peers' bytes per second.
@@ -434,10 +436,10 @@ def _excuse_peers(patience: Patience, seen: Observation, speed: float) -> Patien
     age = seen.now - seen.began_at
     if speed < FASTER * CRAWL_BYTES_PER_SECOND:
         # So slow a hub excuses crawling peers. It is measured again, at ever longer intervals.
-        return Patience((seen,), hub_speed=speed, hub_slow_until=seen.now + age)
-    # The peers may have recovered just before the detour. Their cost until then still counts.
+        return StallBudget((seen,), hub_speed=speed, hub_slow_until=seen.now + age)
+    # The peers may have recovered just before the fallback. Their cost until then still counts.
     late_seconds = max(age - seen.received_bytes / speed, 0)
-    return Patience((seen,), min(patience.lost_seconds, late_seconds), speed)
+    return StallBudget((seen,), min(budget.lost_seconds, late_seconds), speed)
 
 
 def _paused(window: tuple[Observation, ...], now: float) -> tuple[Observation, ...]:

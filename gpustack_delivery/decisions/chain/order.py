@@ -1,4 +1,4 @@
-"""The order of the nodes in a line, which each node computes by itself.
+"""The order of the nodes in a chain, which each node computes by itself.
 
 The nodes of one zone stand together, so that a tree crosses into each zone once. Within a zone they
 are sorted by `rank`.
@@ -18,7 +18,7 @@ Zones = Mapping[str, str]
 
 
 class Place(NamedTuple):
-    """The key by which the nodes of a line are sorted."""
+    """The key by which the nodes of a chain are sorted."""
 
     lacks_zone: bool
     zone_rank: bytes
@@ -41,12 +41,12 @@ def search_order(
     """Return the other nodes as this node searches them for one to follow, and how many precede it.
 
     The nodes that precede it come first, the nearest first. The search then continues backwards
-    from the end of the line.
+    from the end of the chain.
     """
-    line = sorted({own_node, *nodes}, key=lambda node: place(digest, node, zones.get(node, "")))
-    position = line.index(own_node)
-    before = line[:position]
-    after = line[position + 1 :]
+    chain = sorted({own_node, *nodes}, key=lambda node: place(digest, node, zones.get(node, "")))
+    position = chain.index(own_node)
+    before = chain[:position]
+    after = chain[position + 1 :]
     return [*reversed(before), *reversed(after)], position
 
 
