@@ -18,12 +18,12 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
-from gpustack_delivery.api_types.audience import Audience
+from gpustack_delivery.api_types.allowed_namespaces import AllowedNamespaces
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.decisions.authorization import MountGrant
-from gpustack_delivery.decisions.node.access import audience_of
+from gpustack_delivery.decisions.node.access import allowed_namespaces_of
 from gpustack_delivery.download.retries import pause_message
 from gpustack_delivery.download.reuse import reuse_files
 from gpustack_delivery.download.sampling import Sampler
@@ -163,7 +163,7 @@ class Delivery:
                     published_at=self.clock.now(),
                     attempt=self.workspace.number,
                     source=attempt.progress().source,
-                    audience=self._audience(steering),
+                    allowed_namespaces=self._allowed_namespaces(steering),
                 )
                 self.cache.trees.publish(sealed)
 
@@ -282,15 +282,17 @@ class Delivery:
             WithheldError: peers have the tree, but this artifact may not have it. With no manifest,
                 no file is fetched and no partial download is resumed.
         """
-        manifest = steering.listing(lambda: self.gate.admits(self.grant, self._audience(steering)))
-        if manifest is None and steering.audiences:
+        manifest = steering.listing(
+            lambda: self.gate.admits(self.grant, self._allowed_namespaces(steering))
+        )
+        if manifest is None and steering.allowed_by_peer:
             raise WithheldError
         return manifest
 
-    def _audience(self, steering: Steering | None) -> Audience:
+    def _allowed_namespaces(self, steering: Steering | None) -> AllowedNamespaces:
         if steering is None:
-            return audience_of(self.attempt.sources(), ())
-        return audience_of(self.attempt.sources(), steering.audiences.values())
+            return allowed_namespaces_of(self.attempt.sources(), ())
+        return allowed_namespaces_of(self.attempt.sources(), steering.allowed_by_peer.values())
 
     def _no_peer_fault(self) -> AttemptError:
         message = f"no node holds {self.attempt.digest}"

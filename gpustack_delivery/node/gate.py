@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from gpustack_delivery.api_types.allowed_namespaces import AllowedNamespaces
 from gpustack_delivery.api_types.artifact import ModelArtifact
-from gpustack_delivery.api_types.audience import Audience
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.node.access import may_have
 from gpustack_delivery.kube.informer import Informer
@@ -25,16 +25,16 @@ class TreeGate:
     artifacts: Informer[ModelArtifact]
     configuration: Configuration
 
-    def admits(self, grant: MountGrant, audience: Audience) -> bool:
+    def admits(self, grant: MountGrant, allowed: AllowedNamespaces) -> bool:
         """Say whether an artifact may mount or fetch a cached tree.
 
-        `audience` records who is entitled to the tree.
+        `allowed` records who is entitled to the tree.
 
         Without a valid spec, the Setting that trusts an `expectedDigest` alone counts as off.
         """
         spec = self.configuration.spec
         trusts = spec is not None and spec.trust_expected_digest
-        return may_have(grant, audience, self._artifacts(), trusts_digests=trusts)
+        return may_have(grant, allowed, self._artifacts(), trusts_digests=trusts)
 
     def _artifacts(self) -> Iterator[ModelArtifact]:
         yield from self.artifacts.items().values()  # copied only if the decision reads them

@@ -16,7 +16,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.api_types.audience import EVERYONE, NOBODY, UNRECORDED, Audience
+from gpustack_delivery.api_types.allowed_namespaces import (
+    EVERYONE,
+    NOBODY,
+    UNRECORDED,
+    AllowedNamespaces,
+)
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.api_types.resources import Json
@@ -95,12 +100,12 @@ def unrecorded_source(record: Mapping[str, object]) -> str | None:
     return None
 
 
-def unrecorded_audience(marker: Json) -> Audience:
+def unrecorded_namespaces(marker: Json) -> AllowedNamespaces:
     """Infer which namespaces may mount a tree by digest, if its old metadata does not say."""
     if marker.get("attempt") == 0 and "source" not in marker:  # an import; downloads count from 1
         return EVERYONE
     # A tree from a peer may be a copy of an import, which every namespace may mount, so its
-    # audience is unknown. A tree from the hub cannot be such a copy.
+    # allowed namespaces are unknown. A tree from the hub cannot be such a copy.
     if marker.get("source") == ByteSource.HUB:
         return NOBODY
     return UNRECORDED

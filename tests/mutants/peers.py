@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
-from gpustack_delivery.api_types.audience import UNRECORDED, Audience
+from gpustack_delivery.api_types.allowed_namespaces import UNRECORDED, AllowedNamespaces
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.api_types.resources import TOKEN_REVIEWS
@@ -81,7 +81,7 @@ def ignores_downloading_peers(patch: Patch) -> None:
 @replacing(client.PeerClient, "listing")
 def accepts_a_peer_listing_of_another_digest(
     self: Any, url: str, digest: str
-) -> tuple[Manifest, Audience]:
+) -> tuple[Manifest, AllowedNamespaces]:
     body = self._get(client.route(url, "trees", digest), self.progress_seconds)
     entries = json.loads(body).get("entries")
     if entries is None:

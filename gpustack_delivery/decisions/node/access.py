@@ -3,8 +3,8 @@
 An artifact's digest is *proved* if it was computed from the hub's listing, fetched with the
 artifact's own credential. The artifact's status then has a commit. An artifact that has the digest
 only as its `expectedDigest` may have copied it from anywhere. Such an artifact gets a tree only if
-its namespace is in the tree's *audience*: everyone for a tree that was downloaded without a Secret,
-and otherwise the namespaces that had proved the digest.
+its namespace is among the tree's *allowed namespaces*: all for a tree that was downloaded without a
+Secret, and otherwise the namespaces that had proved the digest.
 """
 
 from __future__ import annotations
@@ -12,8 +12,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from gpustack_delivery.api_types.allowed_namespaces import (
+    EVERYONE,
+    UNRECORDED,
+    AllowedNamespaces,
+    Scope,
+)
 from gpustack_delivery.api_types.artifact import ModelArtifact
-from gpustack_delivery.api_types.audience import EVERYONE, UNRECORDED, Audience, Scope
 from gpustack_delivery.api_types.sources import HubSource
 from gpustack_delivery.decisions.authorization import MountGrant
 
@@ -30,7 +35,7 @@ REFUSAL: Final = (
 
 def may_have(
     grant: MountGrant,
-    audience: Audience,
+    allowed: AllowedNamespaces,
     artifacts: Iterable[ModelArtifact],
     *,
     trusts_digests: bool,
@@ -44,11 +49,11 @@ def may_have(
 
     Args:
         grant: the artifact that asks for the tree.
-        audience: the audience that is recorded with the tree.
-        artifacts: the artifacts of all namespaces; not read if the grant or the audience decides.
+        allowed: the namespaces that are recorded with the tree.
+        artifacts: the artifacts of all namespaces; not read if the grant or `allowed` decides.
         trusts_digests: the Setting that lets a digest alone suffice.
     """
-    if grant.resolved.is_proved or trusts_digests or _includes(audience, grant.namespace):
+    if grant.resolved.is_proved or trusts_digests or _includes(allowed, grant.namespace):
         return True
     named_privately = False
     for artifact in artifacts:
@@ -61,25 +66,27 @@ def may_have(
         # An artifact with a Secret suggests a private model, even if it is no longer resolved.
         if source.secret_name:
             named_privately = True
-    # The contract's listing has no audience, so some peers' trees have none on record. Such a tree
-    # is allowed unless an artifact suggests that it is private.
-    return audience == UNRECORDED and not named_privately
+    # The contract's listing names no namespaces, so some peers' trees have none on record. Such a
+    # tree is allowed unless an artifact suggests that it is private.
+    return allowed == UNRECORDED and not named_privately
 
 
-def audience_of(grants: Iterable[MountGrant], of_peers: Iterable[Audience]) -> Audience:
+def allowed_namespaces_of(
+    grants: Iterable[MountGrant], of_peers: Iterable[AllowedNamespaces]
+) -> AllowedNamespaces:
     """Return who may mount a new tree. Only a grant whose digest the hub confirmed adds to that.
 
     Args:
         grants: the artifacts that asked for the download.
-        of_peers: the audiences that came with the peers' listings of the tree.
+        of_peers: the allowed namespaces that came with the peers' listings of the tree.
     """
-    audience = UNRECORDED
+    allowed = UNRECORDED
     for of_peer in of_peers:
-        audience |= of_peer
+        allowed |= of_peer
     for grant in grants:
         if grant.resolved.is_proved:
-            audience |= _proved_for(grant.source, grant.namespace)
-    return audience
+            allowed |= _proved_for(grant.source, grant.namespace)
+    return allowed
 
 
 def is_access_refusal(message: str) -> bool:
@@ -92,11 +99,11 @@ def _proves(artifact: ModelArtifact, digest: str) -> bool:
     return resolved is not None and resolved.is_proved and resolved.manifest_digest == digest
 
 
-def _proved_for(source: HubSource, namespace: str) -> Audience:
+def _proved_for(source: HubSource, namespace: str) -> AllowedNamespaces:
     if source.secret_name:
-        return Audience(Scope.NAMESPACES, frozenset({namespace}))
+        return AllowedNamespaces(Scope.NAMESPACES, frozenset({namespace}))
     return EVERYONE
 
 
-def _includes(audience: Audience, namespace: str) -> bool:
-    return audience.scope is Scope.EVERYONE or namespace in audience.namespaces
+def _includes(allowed: AllowedNamespaces, namespace: str) -> bool:
+    return allowed.scope is Scope.EVERYONE or namespace in allowed.namespaces

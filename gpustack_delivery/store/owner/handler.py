@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Set
 from dataclasses import dataclass, replace
 
-from gpustack_delivery.api_types.audience import EVERYONE
+from gpustack_delivery.api_types.allowed_namespaces import EVERYONE
 from gpustack_delivery.errors import HostError, NotReadyError, as_host_error
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.ports import Mounts
@@ -100,7 +100,7 @@ class Handler:
         with trees.hold(digest) as tree:  # the check that a mount makes
             if trees.checker.stopping:
                 raise NotReadyError("the plugin is stopping")
-            mountable = tree is not None and trees.audience(digest) == EVERYONE
+            mountable = tree is not None and trees.allowed_namespaces(digest) == EVERYONE
             if mountable:
                 self.cache.record_import(digest)
         return mountable

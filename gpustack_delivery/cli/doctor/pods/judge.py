@@ -8,8 +8,8 @@ from dataclasses import replace
 from functools import cache, cached_property, partial
 from typing import Final
 
+from gpustack_delivery.api_types.allowed_namespaces import UNRECORDED
 from gpustack_delivery.api_types.artifact import DEGRADED, ArtifactStatus, ModelArtifact
-from gpustack_delivery.api_types.audience import UNRECORDED
 from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeployment
 from gpustack_delivery.api_types.node_store import ModelState

@@ -1,23 +1,29 @@
-"""Which namespaces may mount a cached tree, and which audience is recorded for a new tree."""
+"""Which namespaces may mount a cached tree, and which are recorded for a new tree."""
 
 from __future__ import annotations
 
 import pytest
 
+from gpustack_delivery.api_types.allowed_namespaces import (
+    EVERYONE,
+    NOBODY,
+    UNRECORDED,
+    AllowedNamespaces,
+    Scope,
+)
 from gpustack_delivery.api_types.artifact import ModelArtifact, Resolved
-from gpustack_delivery.api_types.audience import EVERYONE, NOBODY, UNRECORDED, Audience, Scope
 from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.api_types.sources import HubKind, HubSource
 from gpustack_delivery.decisions.authorization import MountGrant
-from gpustack_delivery.decisions.node.access import audience_of, may_have
+from gpustack_delivery.decisions.node.access import allowed_namespaces_of, may_have
 
 DIGEST = "sha256:" + "ab" * 32
 COMMIT = "c" * 40
 
 
-def only(*namespaces: str) -> Audience:
-    """Return an `Audience` that lets only these namespaces mount a cached model."""
-    return Audience(Scope.NAMESPACES, frozenset(namespaces))
+def only(*namespaces: str) -> AllowedNamespaces:
+    """Return an `AllowedNamespaces` that lets only these namespaces mount a cached model."""
+    return AllowedNamespaces(Scope.NAMESPACES, frozenset(namespaces))
 
 
 def grant(namespace: str, commit: str = "", secret: str = "") -> MountGrant:
@@ -42,7 +48,7 @@ def artifact(
 
 
 @pytest.mark.parametrize(
-    ("audience", "others", "allowed"),
+    ("allowed_namespaces", "others", "allowed"),
     [
         (EVERYONE, [artifact("a", "hub")], True),
         (only("a", "b"), [], True),
@@ -59,17 +65,17 @@ def artifact(
     ],
 )
 def test_an_expected_digest_alone_gives_no_access_to_a_tree(
-    audience: Audience, others: list[ModelArtifact], *, allowed: bool
+    allowed_namespaces: AllowedNamespaces, others: list[ModelArtifact], *, allowed: bool
 ) -> None:
-    """Knowing a digest is not enough: the cached model's `audience` must include the namespace.
+    """Knowing a digest is not enough: the namespace must be allowed the cached model.
 
     A namespace also gets access if the hub resolved that digest for a public artifact or for one of
-    its own, or if expected digests are trusted. A model with no recorded audience is open unless
+    its own, or if expected digests are trusted. A model with none on record is open unless
     only private artifacts have resolved to it.
     """
-    assert may_have(grant("b"), audience, others, trusts_digests=False) is allowed
-    assert may_have(grant("b"), audience, others, trusts_digests=True)
-    assert may_have(grant("b", COMMIT, "hub"), audience, others, trusts_digests=False)
+    assert may_have(grant("b"), allowed_namespaces, others, trusts_digests=False) is allowed
+    assert may_have(grant("b"), allowed_namespaces, others, trusts_digests=True)
+    assert may_have(grant("b", COMMIT, "hub"), allowed_namespaces, others, trusts_digests=False)
 
 
 @pytest.mark.parametrize(
@@ -83,19 +89,19 @@ def test_an_expected_digest_alone_gives_no_access_to_a_tree(
         ([grant("b")], [UNRECORDED], UNRECORDED),
     ],
 )
-def test_only_proof_widens_an_audience(
-    grants: list[MountGrant], of_peers: list[Audience], expected: Audience
+def test_only_proof_widens_the_allowed_namespaces(
+    grants: list[MountGrant], of_peers: list[AllowedNamespaces], expected: AllowedNamespaces
 ) -> None:
     """A downloaded model is open to namespaces that resolved it at the hub, or that peers allow.
 
     It is open to everyone if the hub resolved it without a Secret.
     """
-    assert audience_of(grants, of_peers) == expected
-    assert Audience.from_wire(expected.to_wire()) == expected
+    assert allowed_namespaces_of(grants, of_peers) == expected
+    assert AllowedNamespaces.from_wire(expected.to_wire()) == expected
 
 
 @pytest.mark.parametrize(
     "wire", [{}, "Everyone", {"scope": "Later"}, {"scope": "Namespaces", "namespaces": [["a"]]}]
 )
-def test_an_unreadable_audience_admits_nobody(wire: object) -> None:
-    assert Audience.from_wire(wire) == NOBODY
+def test_unreadable_allowed_namespaces_admit_nobody(wire: object) -> None:
+    assert AllowedNamespaces.from_wire(wire) == NOBODY

@@ -1,8 +1,8 @@
 """Records on whose behalf a tree was downloaded, which decides who else may use it.
 
 An artifact can resolve to its `expectedDigest` without the hub confirming that its namespace may
-read the model. A tree's audience is the set of namespaces that may use the tree on such a digest
-alone. It is stored in the tree's marker and sent to peers with the tree's listing.
+read the model. Only a tree's allowed namespaces may use it on such a digest alone. They are stored
+in the tree's marker and sent to peers with its listing, under the key `audience`.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ class Scope(StrEnum):
 
     EVERYONE = "Everyone"  # without a credential, or from an administrator's import
     NAMESPACES = "Namespaces"  # with the credentials of some namespaces
-    UNRECORDED = "Unrecorded"  # by an older plugin, which recorded no audience
+    UNRECORDED = "Unrecorded"  # by an older plugin, which recorded none
 
 
 @dataclass(frozen=True, slots=True)
-class Audience:
+class AllowedNamespaces:
     """The namespaces that may use a tree by its digest alone; see `decisions.node.access`."""
 
     scope: Scope
     namespaces: frozenset[str] = frozenset()
 
-    def __or__(self, other: Audience) -> Audience:
-        """Return the union of two audiences; UNRECORDED adds nothing to a recorded audience."""
+    def __or__(self, other: AllowedNamespaces) -> AllowedNamespaces:
+        """Return the union; UNRECORDED adds nothing to recorded namespaces."""
         if Scope.EVERYONE in (self.scope, other.scope):
             return EVERYONE
         if self == other:
             return self
-        return Audience(Scope.NAMESPACES, self.namespaces | other.namespaces)
+        return AllowedNamespaces(Scope.NAMESPACES, self.namespaces | other.namespaces)
 
     @classmethod
-    def from_wire(cls, wire: object) -> Audience:
-        """Read an audience; a malformed one, or one in a newer format, admits no namespace."""
+    def from_wire(cls, wire: object) -> AllowedNamespaces:
+        """Read the JSON form; a malformed or a newer one admits no namespace."""
         match wire:
             case {"scope": Scope.EVERYONE}:
                 return EVERYONE
@@ -50,10 +50,10 @@ class Audience:
         return NOBODY
 
     def to_wire(self) -> Json:
-        """Write an audience."""
+        """Return the JSON form."""
         return {"scope": self.scope.value, "namespaces": sorted(self.namespaces)}
 
 
-EVERYONE: Final = Audience(Scope.EVERYONE)
-NOBODY: Final = Audience(Scope.NAMESPACES)
-UNRECORDED: Final = Audience(Scope.UNRECORDED)
+EVERYONE: Final = AllowedNamespaces(Scope.EVERYONE)
+NOBODY: Final = AllowedNamespaces(Scope.NAMESPACES)
+UNRECORDED: Final = AllowedNamespaces(Scope.UNRECORDED)
