@@ -153,11 +153,11 @@ class DiskError(AttemptError):
 
 
 class SourceError(ExternalError):
-    """A hub denied access, failed, or returned an invalid listing.
+    """A source denied access, failed, or returned an invalid listing.
 
     Args:
         answered: False after a timeout, a connection error or a 5xx response.
-        pause_seconds: how long the hub asks clients to wait before the next request.
+        pause_seconds: how long the source asks clients to wait before the next request.
     """
 
     host: str = ""

@@ -1,4 +1,4 @@
-"""The external dependencies as Protocols: clock, Kubernetes API, hub, mounts and disk.
+"""The external dependencies as Protocols: clock, Kubernetes API, sources, mounts and disk.
 
 `node`, `worker` and `informer` take them in their constructors; `decisions` never uses them. The
 real implementations are in higher layers. Names carry their units, and every failure is raised as a
@@ -215,8 +215,8 @@ class Signer(Protocol):
         """Return the error message for a refused redirect to this URL; it names no tenant."""
 
 
-class Hub(Protocol):
-    """The source of an artifact's files: a model hub, a bucket or a registry.
+class SourceClient(Protocol):
+    """The client of an artifact's source: a model hub, a bucket or a registry.
 
     Callers treat the repository, the revision and the token as opaque; `api_types.sources` defines
     their form for each kind. Every call may raise `errors.SourceError`.

@@ -266,7 +266,7 @@ spec:
                 expectedDigest:
                   type: string
                   description: >-
-                    The required manifest digest, as printed by `gpustack-delivery manifest`. If the hub lists other
+                    The required manifest digest, as printed by `gpustack-delivery manifest`. If the source lists other
                     files, resolution fails with DigestMismatch. If Hugging Face or ModelScope is unreachable, the
                     artifact resolves to this digest and is served by nodes that already have it. Not for a claim or
                     an image.
@@ -296,13 +296,13 @@ spec:
                     digestSource:
                       type: string
                       description: >-
-                        Hub if the hub listed the files, or Expected if it was unreachable and expectedDigest was
+                        Hub if the source listed the files, or Expected if it was unreachable and expectedDigest was
                         used.
                       enum: [Hub, Expected]
                     fileCount:
                       type: integer
                       format: int64
-                      description: The number of files that the hub listed and the patterns keep.
+                      description: The number of files that the source listed and the patterns keep.
                       minimum: 0
                     sizeBytes:
                       type: integer

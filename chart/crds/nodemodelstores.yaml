@@ -81,7 +81,7 @@ spec:
                       minimum: 0
                 hub:
                   type: object
-                  description: How the node reaches the hubs.
+                  description: How the node reaches the sources.
                   required: [huggingFaceEndpoint]
                   properties:
                     huggingFaceEndpoint:
@@ -102,7 +102,7 @@ spec:
                       description: The Azure storage accounts that artifacts may use, as NAME=URL with options, separated by commas.
                     httpsProxy:
                       type: string
-                      description: The proxy for https hubs; if absent, that of the plugin's environment.
+                      description: The proxy for https sources; if absent, that of the plugin's environment.
                     noProxy:
                       type: string
                       description: Hosts reached without the proxy, separated by commas.

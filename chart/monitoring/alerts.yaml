@@ -88,7 +88,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The worker cannot reach a hub, or is rate-limited
+          summary: The worker cannot reach a source, or is rate-limited
           runbook_url: docs/alerts.md#gpustackhubunavailable
       - alert: GpustackNoWorker
         expr: absent(gpustack_worker_leader == 1)
@@ -128,7 +128,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'ModelArtifacts that neither a hub nor a node can deliver: {{ $value }}'
+          summary: 'ModelArtifacts that neither a source nor a node can deliver: {{ $value }}'
           runbook_url: docs/alerts.md#gpustackmodelstranded
       - alert: GpustackCredentialExpiring
         expr: max(gpustack_worker_expiring_credentials) > 0

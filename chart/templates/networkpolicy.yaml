@@ -67,7 +67,7 @@ spec:
 {{- end }}
 {{- end }}
 {{- /* A policy isolates the Pods that it selects, even in a namespace that denies nothing. The chart cannot know the
-addresses of the API server, DNS, hubs and proxies, or a sidecar's ports, so the default rules below allow everything. */}}
+addresses of the API server, DNS, sources and proxies, or a sidecar's ports, so the default rules below allow everything. */}}
 {{- $rules := include "gpustack-delivery.networkRules" . | fromYaml }}
 {{- if $rules.workerIngress }}
 ---

@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Final, Self
 
 from gpustack_delivery.api_types.manifest import Manifest
-from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.node_store import SourceAccess
 from gpustack_delivery.api_types.patterns import FileSelection, Patterns
 from gpustack_delivery.api_types.resources import Json
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.addresses import is_repository, unserved_kind
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
@@ -27,10 +27,10 @@ from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.folders import list_folder, read_folder, read_pointer
 from gpustack_delivery.sources.hub_environment import read_authorities, read_endpoint, read_login
 from gpustack_delivery.terminal import Progress
-from gpustack_delivery.worker.hubs import open_hub
+from gpustack_delivery.worker.source_clients import open_source_client
 
 EMULATED_REPOSITORY: Final = "demo/model"
-_KIND: Final = HubKind.HUGGING_FACE
+_KIND: Final = SourceKind.HUGGING_FACE
 _FLAGS: Final = {"allowPatterns": "--allow", "ignorePatterns": "--ignore"}
 
 
@@ -116,13 +116,13 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
         SourceError: the hub refused or failed; `answered` is false if it cannot be reached.
         ConfigurationError: the patterns keep no file, or a proxy's URL is invalid.
     """
-    access = HubAccess(
+    access = SourceAccess(
         hugging_face_endpoint=hub.endpoint, model_scope_endpoint=MODEL_SCOPE_ENDPOINT.default
     )
     taken = FileSelection(selection.patterns)
     try:
         # Wait less than the commands do, so that the demo falls back quickly without a hub.
-        with open_hub(_KIND, access, hub.ca_pem, slow_servers=SlowServers()) as client:
+        with open_source_client(_KIND, access, hub.ca_pem, slow_servers=SlowServers()) as client:
             commit = client.resolve(selection.repository, selection.revision, hub.token)
             client.probe(selection.repository, commit, hub.token)
             listed = client.list_tree(selection.repository, commit, hub.token, taken)

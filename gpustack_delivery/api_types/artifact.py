@@ -22,10 +22,10 @@ from gpustack_delivery.api_types.conditions import (
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.api_types.resources import Json
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.api_types.wire import Always, Time, Wire
 
-# The Degraded reason when the hub denies a public model and the refused-source Setting is Keep.
+# The Degraded reason when the source denies a public model and the refused-source Setting is Keep.
 SOURCE_REFUSED: Final = "SourceRefused"
 FINALIZER: Final = "worker.gpustack.ai/model-artifact-protection"
 RESOLVED: Final = "Resolved"
@@ -63,15 +63,15 @@ class ImageSource:
     reference: str
 
 
-Source: TypeAlias = HubSource | ClaimSource | ImageSource
+ArtifactSource: TypeAlias = RemoteSource | ClaimSource | ImageSource
 
 
-def read_source(wire: Mapping[str, Any]) -> Source | None:
+def read_source(wire: Mapping[str, Any]) -> ArtifactSource | None:
     """Read `spec.source`; None if it has no member this version knows."""
-    for hub in HubKind:
-        member = wire.get(hub.value)
+    for kind in SourceKind:
+        member = wire.get(kind.value)
         if member is not None:
-            return HubSource.from_wire(hub, member)
+            return RemoteSource.from_wire(kind, member)
     claim = wire.get("persistentVolumeClaim")
     if claim is not None:
         return ClaimSource(claim.get("claimName", ""), claim.get("path", ""))
@@ -85,7 +85,7 @@ def read_source(wire: Mapping[str, Any]) -> Source | None:
 class ArtifactSpec:
     """An artifact's spec; `expected_digest` is empty if unset."""
 
-    source: Source | None
+    source: ArtifactSource | None
     patterns: Patterns = field(default_factory=Patterns)
     expected_digest: str = ""
 
@@ -103,7 +103,7 @@ class Resolved(Wire):
     """`status.resolved`: what the artifact resolved to. The digest never changes.
 
     A claim or an image has only a `resolved_time`. Under `DigestSource.EXPECTED` there is a digest
-    but no revision, file count or size, until the hub confirms the digest.
+    but no revision, file count or size, until the source confirms the digest.
     """
 
     resolved_time: Always[Time] = 0.0

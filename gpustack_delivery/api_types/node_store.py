@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final, Self
 from gpustack_delivery.api_types.conditions import Conditions
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import Json
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.wire import (
     Always,
     Format,
@@ -101,7 +101,7 @@ class DownloadLimits(Wire):
 
 
 @dataclass(frozen=True, slots=True)
-class HubAccess(Wire):
+class SourceAccess(Wire):
     """`spec.hub`: endpoints, proxy and CA bundle; an empty string means unset."""
 
     hugging_face_endpoint: Always[str] = ""
@@ -113,7 +113,7 @@ class HubAccess(Wire):
     oci_registries: str = ""
     azure_accounts: str = ""
 
-    def endpoint(self, kind: HubKind) -> str:
+    def endpoint(self, kind: SourceKind) -> str:
         """Return the configured URL of a model hub, or the list of another kind's servers."""
         return str(getattr(self, kind.record.access_field))
 
@@ -140,7 +140,7 @@ class NodeStoreSpec(Wire):
 
     watermarks: Always[Watermarks] = Watermarks()
     download: Always[DownloadLimits] = DownloadLimits()
-    hub: Always[HubAccess] = HubAccess()
+    hub: Always[SourceAccess] = SourceAccess()
     kubelet: KubeletThresholds | None = None
     store: str = ""
     peer_sync_enabled: bool | None = None

@@ -18,7 +18,7 @@ from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.api_types.patterns import Omission, Patterns
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.cli.revisions import add_pattern_arguments, patterns_of, warn
 from gpustack_delivery.cli.source_urls import UrlSource, read_ca_file, read_source_url
 from gpustack_delivery.decisions.addresses import unserved_problem
@@ -34,7 +34,7 @@ from gpustack_delivery.host.paths import is_dir, is_file, is_symlink, lexists
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.net.slow_servers import SlowServers
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.sources.buckets.client import Buckets
 from gpustack_delivery.sources.checksums import CHECKSUM_FILES, write_checksums
 from gpustack_delivery.sources.folder_checks import check_folder
 from gpustack_delivery.sources.folders import is_client_file, list_folder, read_pointer
@@ -85,7 +85,7 @@ def run(args: argparse.Namespace) -> int:
     patterns = patterns_of(args)
     if found is None:
         digests = _of_folder(Path(args.source), patterns)
-    elif found.source.hub.record.layout:
+    elif found.source.kind.record.layout:
         with found.explaining_denials():
             digests = _of_bucket(found, read_ca_file(args.ca_file), patterns)
     else:
@@ -104,9 +104,9 @@ def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
         raise ConfigurationError(f"{str(folder)!r} is neither a folder nor s3://BUCKET/PREFIX")
     with as_host_error(f"{str(folder)!r} cannot be read"):
         check_folder(folder)
-    listed = list_folder(folder, HubKind.S3, patterns)
+    listed = list_folder(folder, SourceKind.S3, patterns)
     sizes = {}
-    of_clients = HubKind.S3.record.client_files
+    of_clients = SourceKind.S3.record.client_files
     skipped = [f"{one}/" for one in of_clients if lexists(folder / one, if_unknown=True)]
     for path in _select(listed, skipped, patterns):
         with as_host_error(f"{path!r} cannot be read"):
@@ -136,7 +136,7 @@ def _of_folder(folder: Path, patterns: Patterns) -> dict[str, str]:
 def _empty_folders(folder: Path) -> Iterator[str]:
     for above, folders, files in os.walk(folder):
         path = Path(above).relative_to(folder).as_posix()
-        if is_client_file(path, HubKind.S3):
+        if is_client_file(path, SourceKind.S3):
             folders.clear()
         elif not (folders or files or path == "."):
             yield f"{path}/"
@@ -144,16 +144,16 @@ def _empty_folders(folder: Path) -> Iterator[str]:
 
 def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, str]:
     with closing(Http(ca_pem=ca_pem, slow_servers=SlowServers(patient=True))) as http:
-        kind = found.source.hub
-        hub = Buckets(found.access.endpoint(kind), http, kind)
-        bucket = hub.open(found.source.repository, found.token)
+        kind = found.source.kind
+        client = Buckets(found.access.endpoint(kind), http, kind)
+        bucket = client.open(found.source.repository, found.token)
         objects, omitted = bucket.listing(lambda _path: True, patterns)
         if not objects:
             hint = bucket.object_hint()
             if hint:
                 raise ConfigurationError(hint)
         warn(describe_omitted(omitted))
-        skipped = {path for path in objects if is_client_file(path, HubKind.S3)}
+        skipped = {path for path in objects if is_client_file(path, SourceKind.S3)}
         paths = _select([path for path in objects if path not in skipped], skipped, patterns)
         sizes = {path: objects[path].size_bytes for path in paths}
         digests = _hash_all(sizes, lambda path: bucket.read(path, objects[path]), patterns)

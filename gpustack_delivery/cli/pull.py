@@ -51,7 +51,7 @@ from gpustack_delivery.file_kinds import ARCHIVE_ENDINGS
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.host.memory import memory_limit_bytes
 from gpustack_delivery.host.paths import is_dir, is_file, lexists
-from gpustack_delivery.node.hub_clients import HubClientFactory
+from gpustack_delivery.node.source_connections import SourceConnector
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.sources.folder_checks import check_folder, check_target, doubts
 from gpustack_delivery.sources.folders import read_folder
@@ -377,11 +377,11 @@ class _Download:
 
 @contextmanager
 def _origin(revision: Revision, ca_file: str, clock: Clock) -> Iterator[Source]:
-    with closing(HubClientFactory(clock)(revision.access, read_ca_file(ca_file))) as client:
-        hub = client.hub(revision.kind)
+    with closing(SourceConnector(clock)(revision.access, read_ca_file(ca_file))) as connection:
+        client = connection.client(revision.kind)
         repository = revision.repository
-        url_of = partial(hub.file_url, repository, revision.commit)
-        yield client.origin(url_of, partial(hub.signer, repository, revision.token))
+        url_of = partial(client.file_url, repository, revision.commit)
+        yield connection.origin(url_of, partial(client.signer, repository, revision.token))
 
 
 @contextmanager

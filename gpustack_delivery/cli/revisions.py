@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
-from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.node_store import SourceAccess
 from gpustack_delivery.api_types.patterns import FileSelection, Patterns
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.cli.source_urls import (
     ENDPOINT_HELP,
     read_ca_file,
@@ -41,9 +41,9 @@ from gpustack_delivery.terminal import (
     say,
     write_data,
 )
-from gpustack_delivery.worker.hubs import open_hub
+from gpustack_delivery.worker.source_clients import open_source_client
 
-_HUBS: Final = {"huggingface": HubKind.HUGGING_FACE, "modelscope": HubKind.MODEL_SCOPE}
+_HUBS: Final = {"huggingface": SourceKind.HUGGING_FACE, "modelscope": SourceKind.MODEL_SCOPE}
 _FIELDS: Final = {
     "revision": "",
     "allowPatterns": "--allow",
@@ -61,8 +61,8 @@ class Revision:
         sent: the text to append to a denial, which says which credential was sent.
     """
 
-    kind: HubKind
-    access: HubAccess
+    kind: SourceKind
+    access: SourceAccess
     repository: str
     commit: str
     token: Token | None
@@ -117,11 +117,11 @@ def add_pattern_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def hub_kind(args: argparse.Namespace) -> HubKind:
+def hub_kind(args: argparse.Namespace) -> SourceKind:
     """Return the model hub that `--hub` names, by default Hugging Face."""
     if args.hub:
         return _HUBS[args.hub]
-    return HubKind.HUGGING_FACE
+    return SourceKind.HUGGING_FACE
 
 
 def patterns_of(args: argparse.Namespace) -> Patterns:
@@ -163,7 +163,7 @@ def list_revision(args: argparse.Namespace, *, folders: bool) -> Revision:
     source = found.source
     with found.explaining_denials():
         listed = _list(
-            source.hub, found.access, source.repository, source.revision, found.token, args
+            source.kind, found.access, source.repository, source.revision, found.token, args
         )
     if found.assumed_name:
         warn(
@@ -233,21 +233,21 @@ def print_manifest(
 
 
 def _list(
-    kind: HubKind,
-    access: HubAccess,
+    kind: SourceKind,
+    access: SourceAccess,
     repository: str,
     revision: str,
     token: Token | None,
     args: argparse.Namespace,
 ) -> Revision:
     selection = FileSelection(patterns_of(args))
-    with open_hub(kind, access, read_ca_file(args.ca_file)) as hub:
-        commit = hub.resolve(repository, revision, token)
-        entries = hub.list_tree(repository, commit, token, selection)
+    with open_source_client(kind, access, read_ca_file(args.ca_file)) as client:
+        commit = client.resolve(repository, revision, token)
+        entries = client.list_tree(repository, commit, token, selection)
         check_complete(selection.unlisted)
-        warn_of_weights(args, entries, partial(hub.read_file, repository, commit, token=token))
+        warn_of_weights(args, entries, partial(client.read_file, repository, commit, token=token))
     warn(describe_omitted(selection.omitted))
-    if not kind.record.is_model_hub:
+    if not kind.is_model_hub:
         warn(describe_contents(entries, selection.unlisted))
     return Revision(kind, access, repository, commit, token, entries, selection.paths)
 
@@ -304,7 +304,7 @@ def _describe_failure(fault: SourceError, endpoint: str, repository: str) -> str
     return message
 
 
-def _why_no_repository(source: str, kind: HubKind, *, could_be_folder: bool) -> str:
+def _why_no_repository(source: str, kind: SourceKind, *, could_be_folder: bool) -> str:
     """Return the error for a source that is not a repository's name, with advice if possible."""
     is_url = "://" in source
     is_path = source.startswith(("/", ".", "~")) or source.endswith("/")
@@ -338,14 +338,14 @@ def _validate(repository: str, revision: str, args: argparse.Namespace) -> None:
         raise ConfigurationError(f"{flag} {denial.message}")
 
 
-def _access(kind: HubKind, endpoint: str) -> HubAccess:
+def _access(kind: SourceKind, endpoint: str) -> SourceAccess:
     if endpoint:
         problem = endpoint_problem(endpoint)
         if problem:
             raise ConfigurationError(f"--endpoint {problem}")
     url = endpoint or read_endpoint(kind, os.environ)
     named = {kind: url} if url else {}
-    return HubAccess(
-        hugging_face_endpoint=named.get(HubKind.HUGGING_FACE, HUGGING_FACE_ENDPOINT.default),
-        model_scope_endpoint=named.get(HubKind.MODEL_SCOPE, MODEL_SCOPE_ENDPOINT.default),
+    return SourceAccess(
+        hugging_face_endpoint=named.get(SourceKind.HUGGING_FACE, HUGGING_FACE_ENDPOINT.default),
+        model_scope_endpoint=named.get(SourceKind.MODEL_SCOPE, MODEL_SCOPE_ENDPOINT.default),
     )

@@ -291,7 +291,7 @@ def _ready_by(pod: PluginPod, now: float) -> float:
 
 
 def is_stranded(status: ArtifactStatus) -> bool:
-    """Return whether an artifact cannot be delivered because neither a hub nor a node has it.
+    """Return whether an artifact cannot be delivered because neither a source nor a node has it.
 
     This applies only to an artifact that resolved to its expected digest.
     """

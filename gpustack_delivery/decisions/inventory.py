@@ -22,7 +22,7 @@ from gpustack_delivery.api_types.artifact import (
 from gpustack_delivery.api_types.conditions import find, holds
 from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
 from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH, ModelPrefetch
-from gpustack_delivery.api_types.sources.kinds import HubSource
+from gpustack_delivery.api_types.sources.kinds import RemoteSource
 from gpustack_delivery.decisions.pods.volumes import (
     model_volumes,
     used_model_volumes,
@@ -254,10 +254,10 @@ def describe_source(artifact: ModelArtifact | None) -> tuple[str, str]:
     if artifact is None:
         return "", ""
     match artifact.spec.source:
-        case HubSource(hub=hub, repository=repository, revision=revision):
-            if hub.record.is_model_hub:
+        case RemoteSource(kind=kind, repository=repository, revision=revision):
+            if kind.is_model_hub:
                 return repository, revision
-            return f"{hub}:{repository}", revision
+            return f"{kind}:{repository}", revision
         case ClaimSource(claim_name=claim, path=path):
             return f"claim:{claim}/{path}".rstrip("/"), ""
         case ImageSource(reference=reference):

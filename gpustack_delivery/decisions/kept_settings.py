@@ -29,7 +29,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Self
 
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.settings import Group, check, effective, implausible_values
 
@@ -160,7 +160,7 @@ class SettingsInForce:
     kept: KeptSettings
     invalid: Mapping[str, str]
     implausible: Mapping[str, str]
-    blocked: Mapping[HubKind, str]
+    blocked: Mapping[SourceKind, str]
 
 
 def in_force(
@@ -191,7 +191,7 @@ def in_force(
     protecting = frozenset(name for name, one in PROTECTIONS.items() if values[name] != one.default)
     kept = KeptSettings(valid, stored.uid, frozenset(lost), protecting, exists=True)
     invalid = {}
-    blocked: dict[HubKind, str] = {}
+    blocked: dict[SourceKind, str] = {}
     for name, fault in faults.items():
         shown = ", ".join(f'{one}="{values[one]}"' for one in falls_back_with(name))
         effect = f"the last valid value stays in force: {shown}"
@@ -227,7 +227,7 @@ def falls_back_with(name: str) -> tuple[str, ...]:
 
 def _exposed_sources(
     invalid: str, wanted: Mapping[str, str], protecting: frozenset[str]
-) -> list[HubKind]:
+) -> list[SourceKind]:
     """Return the kinds of source that would bypass a mirror, proxy or CA due to a bad Setting."""
     missing = {
         name
@@ -235,7 +235,7 @@ def _exposed_sources(
         if name in PROTECTIONS.keys() - protecting and wanted[name] != PROTECTIONS[name].default
     }
     shared = {_PROXY, settings.CA_BUNDLE.name}
-    return [kind for kind in HubKind if missing & {settings.ENDPOINTS[kind].name, *shared}]
+    return [kind for kind in SourceKind if missing & {settings.ENDPOINTS[kind].name, *shared}]
 
 
 def _lost(

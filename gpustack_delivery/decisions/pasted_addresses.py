@@ -16,7 +16,7 @@ from unicodedata import normalize
 from urllib.parse import parse_qsl, unquote
 
 from gpustack_delivery.api_types.patterns import pattern_for
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.addresses import PUBLIC_HUBS, PUNCTUATION, is_repository
 from gpustack_delivery.decisions.messages import quoted
 
@@ -66,13 +66,13 @@ class PastedAddress:
 
     repository: str = ""
     revision: str = ""
-    hub: HubKind | None = None
+    hub: SourceKind | None = None
     server: str = ""
     pattern: str = ""
     selected: str = ""
     left_out: list[str] = field(default_factory=list)
 
-    def for_artifact(self, written_in: HubKind) -> str:
+    def for_artifact(self, written_in: SourceKind) -> str:
         """Return advice on writing this address in an artifact whose source is now `written_in`."""
         advice = f"write {self.repository}"
         if self.revision:
@@ -87,7 +87,7 @@ class PastedAddress:
             left_out = ["the server, which a Setting chooses", *left_out]
         return advice + _describe_left_out(left_out)
 
-    def for_command(self, written_in: HubKind) -> str:
+    def for_command(self, written_in: SourceKind) -> str:
         """Return advice on writing this address on a command line whose hub is now `written_in`."""
         source = self.repository
         if self.revision:
@@ -200,9 +200,9 @@ def _read_site(address: PastedAddress, site: re.Match[str]) -> None:
     if site["scheme"] or host in PUBLIC_HUBS:
         is_model_scope = re.search("^ms$|modelscope", (site["scheme"] or host).lower())
         if is_model_scope:
-            address.hub = HubKind.MODEL_SCOPE
+            address.hub = SourceKind.MODEL_SCOPE
         else:
-            address.hub = HubKind.HUGGING_FACE
+            address.hub = SourceKind.HUGGING_FACE
     # ModelScope's international site has other repositories than the default one.
     if host and (host not in PUBLIC_HUBS or host.endswith(".ai")):
         address.server = PUBLIC_HUBS.get(host, f"{(site['web'] or 'https').lower()}://{host}")

@@ -21,8 +21,8 @@ from gpustack_delivery.decisions.messages import count
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
 from gpustack_delivery.errors import RefusedError, ResolutionReason
 
-# Waiting does not help with these reasons: the spec is immutable, so only a change at the hub could
-# clear them.
+# Waiting does not help with these reasons: the spec is immutable, so only a change at the source
+# could clear them.
 _FINAL_REASONS: Final = frozenset(
     {
         ResolutionReason.REVISION_NOT_FOUND,

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from gpustack_delivery.api_types import quantity
 from gpustack_delivery.api_types.duration import parse_duration
 from gpustack_delivery.api_types.no_proxy import read_hosts
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.addresses import (
     PUBLIC_HUBS,
     endpoint_problem,
@@ -64,8 +64,8 @@ def parse_switch(text: str) -> bool:
     return one_of("true", "false")(text) == "true"
 
 
-def hub_parser(kind: HubKind) -> Callable[[str], str]:
-    """Return the parser of the Setting that says where a kind of hub is reached."""
+def endpoints_parser(kind: SourceKind) -> Callable[[str], str]:
+    """Return the parser of the Setting that says where a kind of source is reached."""
     options = kind.record.endpoint_options
     if options is None:
         return lambda text: _checked(text, endpoint_problem)

@@ -19,7 +19,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions import setting_parsers as parsers
 from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.signatures.policy import parse_policy
@@ -56,7 +56,7 @@ class Setting(Generic[_Value]):
         node_field: the attribute of `NodeStoreSpec` that carries the value to the nodes, as a
             dotted path. The value must then be a text, a whole number or a switch.
         pool_field: the attribute of a ModelStore's spec that overrides the value.
-        hub: the kind of hub whose endpoints it names.
+        kind: the kind of source whose endpoints it names.
     """
 
     name: str
@@ -67,7 +67,7 @@ class Setting(Generic[_Value]):
     group: Group = Group.ORDINARY
     node_field: str | None = None
     pool_field: str | None = None
-    hub: HubKind | None = None
+    kind: SourceKind | None = None
 
     @property
     def seed_variable(self) -> str:
@@ -80,22 +80,22 @@ class Setting(Generic[_Value]):
 
 
 def _endpoint_setting(
-    hub: HubKind,
+    kind: SourceKind,
     name: str,
     default: str,
     description: str,
     implausible: Callable[[str], str | None] | None = None,
 ) -> Setting[str]:
-    """Define the Setting that says where a kind of hub is reached."""
+    """Define the Setting that says where a kind of source is reached."""
     return Setting(
         name,
         default,
         description,
-        parse=parsers.hub_parser(hub),
+        parse=parsers.endpoints_parser(kind),
         implausible=implausible,
         group=Group.PROTECTION,
-        node_field=f"hub.{hub.record.access_field}",
-        hub=hub,
+        node_field=f"hub.{kind.record.access_field}",
+        kind=kind,
     )
 
 
@@ -107,35 +107,35 @@ DELIVERY_MODE: Final = Setting(
     parse=parsers.one_of("Engine", NODE_DELIVERY),
 )
 HUGGING_FACE_ENDPOINT: Final = _endpoint_setting(
-    HubKind.HUGGING_FACE,
+    SourceKind.HUGGING_FACE,
     "model-artifact-huggingface-endpoint",
     "https://huggingface.co",
     "The http or https URL of Hugging Face or a mirror, without credentials, query or fragment.",
     implausible=partial(parsers.check_endpoint, hub="huggingface"),
 )
 MODEL_SCOPE_ENDPOINT: Final = _endpoint_setting(
-    HubKind.MODEL_SCOPE,
+    SourceKind.MODEL_SCOPE,
     "model-artifact-modelscope-endpoint",
     "https://www.modelscope.cn",
     "The http or https URL of ModelScope or a mirror, without credentials, query or fragment.",
     implausible=partial(parsers.check_endpoint, hub="modelscope"),
 )
 S3_ENDPOINTS: Final = _endpoint_setting(
-    HubKind.S3,
+    SourceKind.S3,
     "model-artifact-s3-endpoints",
     "",
     "The S3 endpoints that artifacts may use, separated by commas: `NAME=URL [region=R] "
     "[addressing=path|virtual] [sts=URL] [audience=A]`. See docs/own-weights.md.",
 )
 OCI_REGISTRIES: Final = _endpoint_setting(
-    HubKind.OCI,
+    SourceKind.OCI,
     "model-artifact-oci-registries",
     "",
     "The registries that artifacts may use, separated by commas: `[NAME=]URL "
     "[host=ITS-OTHER-HOSTS ...]`. See docs/own-weights.md.",
 )
 AZURE_ACCOUNTS: Final = _endpoint_setting(
-    HubKind.AZURE_BLOB,
+    SourceKind.AZURE_BLOB,
     "model-artifact-azure-accounts",
     "",
     "The Azure storage accounts that artifacts may use, separated by commas: `[NAME=]URL "
@@ -144,7 +144,7 @@ AZURE_ACCOUNTS: Final = _endpoint_setting(
 HTTPS_PROXY: Final = Setting(
     "model-artifact-https-proxy",
     "",
-    "The URL of the proxy for https hubs, without credentials; blank keeps the process "
+    "The URL of the proxy for https sources, without credentials; blank keeps the process "
     "environment's.",
     parse=parsers.parse_proxy,
     implausible=parsers.check_proxy,
@@ -260,8 +260,8 @@ SETTINGS: Final = tuple(one for one in globals().values() if isinstance(one, Set
 """Every Setting that is defined above, in that order."""
 NODE_FIELDS: Final = {one: one.node_field for one in SETTINGS if one.node_field}
 """The Settings that reach the nodes, each with its attribute of `NodeStoreSpec`."""
-ENDPOINTS: Final = {one.hub: one for one in SETTINGS if one.hub}
-"""For each kind of hub, the Setting that says where it is reached."""
+ENDPOINTS: Final = {one.kind: one for one in SETTINGS if one.kind}
+"""For each kind of source, the Setting that says where it is reached."""
 
 
 def read_secret(secret: Mapping[str, Any] | None) -> dict[str, str]:
@@ -414,7 +414,7 @@ def unknown_seeds(variables: Iterable[str]) -> list[str]:
 
 
 def keeps_refused(values: Mapping[str, str]) -> bool:
-    """Return whether nodes keep a public model that its hub now denies."""
+    """Return whether nodes keep a public model that its source now denies."""
     return REFUSED_SOURCE.value(values) == "Keep"
 
 

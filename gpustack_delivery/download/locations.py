@@ -1,16 +1,16 @@
-"""Finds the URL at which a hub stores a file, and sends the file's range requests there.
+"""Finds the URL at which an origin stores a file, and sends the file's range requests there.
 
-A hub counts every request for a file against a rate limit, and redirects it to a signed URL on
+An origin counts every request for a file against a rate limit, and redirects it to a signed URL on
 another host. Reusing that URL makes a file cost one request instead of one per range. However,
 Hugging Face includes the request's `Range` header in the signature. One thread therefore *locates*
 the file with a request that has no `Range`, while the other threads wait. The resulting URL serves
 all ranges until its host refuses it, and then the file is located again. The request is a GET,
 because a URL that was signed for HEAD may not be valid for GET.
 
-If the hub responds with the file instead of a redirect, the connection is closed and the ranges are
-sent to the hub itself. Most of a small file would already have been sent by then, and wasted. A
-small file therefore starts with a range request, and is located only if that request is redirected.
-The same procedure finds the end of a longer chain, such as mirror, hub and CDN.
+If the origin responds with the file instead of a redirect, the connection is closed and the ranges
+are sent to the origin itself. Most of a small file would already have been sent by then, and
+wasted. A small file therefore starts with a range request, and is located only if that request is
+redirected. The same procedure finds the end of a longer chain, such as mirror, origin and CDN.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class _Next(Enum):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Address:
-    """A URL of the file. It is `trusted` if no redirect on the way to it left the hub."""
+    """A URL of the file. It is `trusted` if no redirect on the way to it left the origin."""
 
     url: str = field(repr=False)
     trusted: bool
@@ -89,16 +89,16 @@ class FileLocation:
         self._failure: Exception | None = None
 
     def open(self, requests: Requests, headers: Mapping[str, str]) -> tuple[ResponseStream, bool]:
-        """Request a range. Return the response, and whether a host other than the hub sent it.
+        """Request a range. Return the response, and whether a host other than the origin sent it.
 
-        The hub's redirects are followed. If a URL from an earlier call has expired, the file is
+        The origin's redirects are followed. If a URL from an earlier call has expired, the file is
         located again and the request is repeated once.
 
         Rule: NS-DL-10.
 
         Raises:
             TransportError: no response arrived.
-            RetryableError, AttemptError: the hub responded with an error instead of a location.
+            RetryableError, AttemptError: the origin responded with an error instead of a location.
         """
         known = self._address
         address = self._find(requests)
@@ -112,7 +112,7 @@ class FileLocation:
         return stream, stream.left_origin or not address.trusted
 
     def forget(self) -> None:
-        """Drop the cached URL because its host keeps failing, so that the hub is asked again."""
+        """Drop the cached URL because its host keeps failing, so that the origin is asked again."""
         self._forget(self._address)
 
     def _find(self, requests: Requests) -> _Address:
@@ -133,7 +133,7 @@ class FileLocation:
                 try:
                     self._move(address, self._ask(requests, address))
                 except (TransportError, RetryableError) as failure:
-                    if not requests.open_request.aborted:  # an abort is not the hub's failure
+                    if not requests.open_request.aborted:  # an abort is not the origin's failure
                         self._failure = failure
                     raise
             return address

@@ -5,7 +5,7 @@ are true:
 
 1. A published tree lists a file with the same digest and size, and it is larger than
    `SAMPLE_BYTES`.
-2. The artifact's hub serves a random range of the file to the artifact's credential, and the local
+2. The origin serves a random range of the file to the artifact's credential, and the local
    file has the same bytes there. This *sample* proves access: knowing a file's digest must not be
    enough to get another namespace's file.
 3. The ingest hashes the local file again and gets the listed digest, so damage does not spread.
@@ -18,7 +18,7 @@ both fail, the file is still missing afterwards, and is downloaded.
 
 Files are processed on several threads, and no two threads work on the same file. Apart from the
 thread-safe store, the threads share only `_Reuse.unshared`, to which they append, and
-`AccessProofs.hub_failed`, which is never reset.
+`AccessProofs.origin_failed`, which is never reset.
 """
 
 from __future__ import annotations
@@ -49,37 +49,37 @@ from gpustack_delivery.store.workers import HASHERS, Task
 
 SAMPLE_BYTES: Final = SMALL_BYTES
 """The size of the range that proves access. A file that is no larger is simply downloaded."""
-_THREADS: Final = max(HASHERS, 8)  # each thread waits for the hub, and then hashes
+_THREADS: Final = max(HASHERS, 8)  # each thread waits for the origin, and then hashes
 _log = logging.getLogger(__name__)
 
 Sample = Callable[[ManifestEntry, int, int], bytes]
-"""Returns a file's bytes between two offsets, as the artifact's own hub sends them."""
+"""Returns a file's bytes between two offsets, as the origin sends them."""
 
 
 @dataclass(slots=True)
 class AccessProofs:
-    """Fetches small random ranges of files as proof of access, until the hub first fails.
+    """Fetches small random ranges of files as proof of access, until the origin first fails.
 
     The failure is not reported here. The files are downloaded instead, and the download reports the
     failure if it meets it too. A file of another size fails only its own sample.
     """
 
     sample: Sample
-    hub_failed: bool = False
+    origin_failed: bool = False
 
     def of(self, entry: ManifestEntry) -> tuple[int, bytes] | None:
-        """Return a random offset in a file and the hub's bytes there, or None after a failure.
+        """Return a random offset in a file and the origin's bytes there, or None after a failure.
 
         The file must be larger than `SAMPLE_BYTES`.
         """
-        if self.hub_failed:
+        if self.origin_failed:
             return None
         begin = secrets.randbelow(entry.size_bytes - SAMPLE_BYTES)
         try:
             return begin, self.sample(entry, begin, begin + SAMPLE_BYTES)
         except AttemptError as fault:
             if fault.reason is not FailureReason.INTEGRITY_MISMATCH:  # a mismatch affects one file
-                self.hub_failed = True
+                self.origin_failed = True
             return None
 
 
@@ -150,7 +150,7 @@ class _Reuse:
                 self.unshared.append((entry, copy))
 
     def share(self, entries: list[ManifestEntry], copies: list[Copy], proofs: AccessProofs) -> None:
-        """Link identical files from other cached trees, if a range from the hub proves access.
+        """Link identical files from other cached trees, if a range from the origin proves access.
 
         A file that cannot be hard-linked or reflinked is queued for copying.
         """

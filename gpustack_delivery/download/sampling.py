@@ -31,13 +31,13 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ingest import Ingest
 
 _LIMIT_BYTES: Final = 1 << 20
-"""The largest file that is sampled from a hub that ignores ranges, and sends it from its start."""
+"""The largest file that is sampled from an origin that ignores ranges and sends whole files."""
 _SECONDS_BESIDE_PEERS: Final = 4.0
 
 
 @dataclass(frozen=True, slots=True)
 class Sampler:
-    """Fetches small ranges of files from the hub, as one attempt's proof of access. Thread-safe.
+    """Fetches small ranges of files from the origin, as one attempt's proof of access. Thread-safe.
 
     Args:
         has_peers: returns whether other nodes could send the tree. The pauses between retries then
@@ -104,7 +104,7 @@ class Sampler:
 
 
 def sends_content(origin: Source, ingest: Ingest, cancellation: Cancellation) -> bool:
-    """Check that the hub works: return whether it sends one byte that the download lacks.
+    """Check that the origin works: return whether it sends one byte that the download lacks.
 
     This takes none of the node's streams, because all of them may be waiting for broken peers.
     """

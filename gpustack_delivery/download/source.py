@@ -55,7 +55,7 @@ class Body:
     Args:
         whole: whether the source ignored the range and sends the whole file.
         host: the host that the source has redirected to, if any.
-        route: whether a hub's response came through a proxy; "" for a peer's.
+        route: whether an origin's response came through a proxy; "" for a peer's.
     """
 
     stream: BodyStream
@@ -69,7 +69,7 @@ class Source(Protocol):
 
     @property
     def kind(self) -> ByteSource:
-        """Return whether its bytes count as the hub's or as a peer's, in metrics and status."""
+        """Return whether its bytes count as the origin's or as a peer's, in metrics and status."""
 
     @property
     def name(self) -> str:

@@ -40,9 +40,9 @@ class _Open:
 
 @dataclass(slots=True)
 class _Meter:
-    """The window for the hubs or for the peers, and the sums of its current period.
+    """The window for the origins or for the peers, and the sums of its current period.
 
-    The two are measured apart, because a peer's fast streams would make the hub's seem useless.
+    The two are measured apart, because a peer's fast streams would make the origin's seem useless.
 
     Args:
         first_each: the streams that one server gets at first.
@@ -176,7 +176,7 @@ class Throttle:
         for request, state in self._open.items():
             name = request.stats.source.name
             overtaken = self._served.get(name, -inf) > request.sent_at
-            if not (overtaken and _awaits_hub(request)):
+            if not (overtaken and _awaits_origin(request)):
                 continue
             count = request.plan.refusals[request.position]
             latency = request.stats.latency_seconds
@@ -197,13 +197,13 @@ class Throttle:
         self.limits[name] = limit
 
 
-def _awaits_hub(request: RunningRequest) -> bool:
-    """Return whether a hub has yet to answer a request. A busy peer queues requests by design."""
+def _awaits_origin(request: RunningRequest) -> bool:
+    """Return whether the origin has yet to answer. A busy peer queues requests by design."""
     waits = not (request.answered or request.wanted.open_request.aborted)
     return waits and request.stats.source.kind is ByteSource.HUB
 
 
 def _is_refusal(request: RunningRequest, failure: RetryableError) -> bool:
-    """Return whether a hub has turned a request away, perhaps because too many were open."""
+    """Return whether an origin has turned a request away, perhaps because too many were open."""
     is_busy = failure.status in _BUSY_STATUSES or failure.cause in _BUSY_CAUSES
-    return is_busy and failure.limit is not Exceeded.RATE and _awaits_hub(request)
+    return is_busy and failure.limit is not Exceeded.RATE and _awaits_origin(request)

@@ -103,7 +103,7 @@ class ServiceAccount:
                 "or name a kubeconfig",
                 detail=str(error),
             ) from None
-        # The environment's proxy is meant for the hubs.
+        # The environment's proxy is meant for the sources.
         self.settings.proxy = None
         self.pool = _pool(self.settings)
 

@@ -1,1 +1,1 @@
-"""The HTTP client for hubs and peers: connections, proxies, redirects, deadlines and TLS."""
+"""The HTTP client for origins and peers: connections, proxies, redirects, deadlines and TLS."""

@@ -3,9 +3,9 @@
 The artifacts that asked for the digest are tried in the order in which they joined. If the source
 of one fails, the next one is tried. Every failure is raised as an `AttemptError`.
 
-The manifest normally comes from the hub, and from a peer when the hub is unavailable. An artifact
-that resolved only to its `expectedDigest` has no commit to list, so it gets both the manifest and
-the files from peers.
+The manifest normally comes from the source, and from a peer when the source is unavailable. An
+artifact that resolved only to its `expectedDigest` has no commit to list, so it gets both the
+manifest and the files from peers.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from gpustack_delivery.errors import (
 )
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.collector import Collector
-from gpustack_delivery.node.configuration import Configuration, HubClient
+from gpustack_delivery.node.configuration import Configuration, SourceConnection
 from gpustack_delivery.node.delivery_errors import (
     WithheldError,
     listing_fault,
@@ -50,8 +50,8 @@ from gpustack_delivery.node.gate import TreeGate
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.peers.steering import Steering
 from gpustack_delivery.peers.sync import PeerSync
-from gpustack_delivery.ports import Clock, Hub
-from gpustack_delivery.sources.hub_timeouts import HubTimeouts
+from gpustack_delivery.ports import Clock, SourceClient
+from gpustack_delivery.sources.timeouts import SourceTimeouts
 from gpustack_delivery.store.files import disk_fault
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.node_cache import NodeCache
@@ -111,7 +111,7 @@ def _try_sources(attempt: Attempt, workspace: Workspace, new_delivery: _NewDeliv
             refusal = fault
             if not attempt.has_credential(grant):
                 refusal = with_secret_hint(refusal)
-            refusal = with_overwrite_hint(refusal, grant.source.hub)
+            refusal = with_overwrite_hint(refusal, grant.source.kind)
             attempt.source_failed(refusal)
     raise refusal
 
@@ -140,16 +140,16 @@ class Delivery:
     changed: Callable[[], None]
 
     def run(self) -> None:
-        """Download the attempt's tree from this artifact's hub and from peers, and publish it."""
+        """Download the attempt's tree from the artifact's source and peers, and publish it."""
         attempt = self.attempt
-        hub_client = self.configuration.hub_client()
-        hub = self._hub(hub_client)
+        source_connection = self.configuration.source_connection()
+        client = self._client(source_connection)
         cancellation = attempt.cancellation
         with self._join() as steering:
-            manifest = self._manifest(hub, steering)
+            manifest = self._manifest(client, steering)
             origin = None
-            if hub is not None:
-                origin = self._origin(hub_client, hub)
+            if client is not None:
+                origin = self._origin(source_connection, client)
             with (
                 self.cache.partials.ingest(
                     self.workspace, manifest, cancelled=lambda: cancellation.requested
@@ -170,7 +170,7 @@ class Delivery:
     def _fill(self, ingest: Ingest, origin: Source | None, steering: Steering | None) -> None:
         """Reuse the files that other trees have, reserve space, and download the rest.
 
-        The bytes come from the hub, which is `origin`, and from peers if peer sync is on.
+        The bytes come from the source, which is `origin`, and from peers if peer sync is on.
 
         Rules: NS-REQ-05, NS-DL-06.
         """
@@ -196,16 +196,16 @@ class Delivery:
                 steering.steer(transfer, sample)
             transfer.finish()
 
-    def _origin(self, hub_client: HubClient, hub: Hub) -> Source:
-        """Return the hub as a download source, with this artifact's repository and credential.
+    def _origin(self, source_connection: SourceConnection, client: SourceClient) -> Source:
+        """Return the origin of the download, with this artifact's repository and credential.
 
         Rule: NS-DL-22.
         """
         grant = self.grant
         repository = self.grant.source.repository
-        url_of = functools.partial(hub.file_url, repository, grant.resolved.revision)
-        return hub_client.origin(
-            url_of, lambda: hub.signer(repository, self.attempt.credential(grant))
+        url_of = functools.partial(client.file_url, repository, grant.resolved.revision)
+        return source_connection.origin(
+            url_of, lambda: client.signer(repository, self.attempt.credential(grant))
         )
 
     def _join(self) -> AbstractContextManager[Steering | None]:
@@ -219,8 +219,8 @@ class Delivery:
             return nullcontext()
         return peers.join(self.attempt.digest, self.attempt.cancellation)
 
-    def _hub(self, hub_client: HubClient) -> Hub | None:
-        """Return the artifact's hub, or None if the files can come only from peers.
+    def _client(self, source_connection: SourceConnection) -> SourceClient | None:
+        """Return the client of the artifact's source, or None if only peers can have the files.
 
         That is so if the artifact resolved to its `expectedDigest` without a commit, or if its
         source no longer has the files.
@@ -228,32 +228,32 @@ class Delivery:
         Rules: NS-DL-05, NS-FR-01.
 
         Raises:
-            AttemptError: `InvalidRequest`, the configuration has no usable endpoint for the hub.
+            AttemptError: `InvalidRequest`, the configuration has no usable endpoint for the source.
         """
         if self.grant.peers_only or not self.grant.resolved.revision:
             return None
         try:
-            hub = hub_client.hub(self.grant.source.hub)
-            hub.signer(self.grant.source.repository, None)  # fails if its server is not named
+            client = source_connection.client(self.grant.source.kind)
+            client.signer(self.grant.source.repository, None)  # fails if its server is not named
         except (ConfigurationError, SourceError) as fault:
             raise AttemptError(
                 FailureReason.INVALID_REQUEST, str(fault), detail=fault.detail
             ) from fault
-        return hub
+        return client
 
-    def _manifest(self, hub: Hub | None, steering: Steering | None) -> Manifest:
-        """Return the manifest from the hub, or from a peer if there is no hub or it is unavailable.
+    def _manifest(self, client: SourceClient | None, steering: Steering | None) -> Manifest:
+        """Return the manifest from the source, or from a peer if that is absent or unavailable.
 
-        If the hub asks for a pause, the attempt waits and lists again instead of failing, because
-        all nodes behind one IP address share the hub's rate limit.
+        If the source asks for a pause, the attempt waits and lists again instead of failing,
+        because all nodes behind one IP address share the source's rate limit.
 
         Rules: NS-DL-05, NS-FR-03.
         """
         for retries_left in reversed(range(_LISTING_TRIES)):
             unavailable = self._no_peer_fault()
-            if hub is not None:
+            if client is not None:
                 try:
-                    return self._list(hub)
+                    return self._list(client)
                 except AttemptError as fault:
                     if fault.reason is not FailureReason.SOURCE_UNAVAILABLE:
                         raise
@@ -300,7 +300,7 @@ class Delivery:
             message += ", and its source no longer does; see the ModelArtifact's Degraded condition"
         return AttemptError(FailureReason.SOURCE_UNAVAILABLE, message)
 
-    def _list(self, hub: Hub) -> Manifest:
+    def _list(self, client: SourceClient) -> Manifest:
         """List the selected files at the resolved commit, and check the listing's digest.
 
         Rules: NS-DL-03, NS-DL-04, NS-FR-04.
@@ -313,12 +313,14 @@ class Delivery:
         commit = self.grant.resolved.revision
         cancellation = self.attempt.cancellation
         with (
-            HubTimeouts(self.clock).hub_call() as open_request,
+            SourceTimeouts(self.clock).source_call() as open_request,
             cancellation.attached(open_request.abort),
         ):
             try:
                 token = self.attempt.credential(self.grant)
-                found = hub.list_tree(repository, commit, token, FileSelection(self.grant.patterns))
+                found = client.list_tree(
+                    repository, commit, token, FileSelection(self.grant.patterns)
+                )
                 manifest = Manifest.of(found)
             except SourceError as fault:
                 if cancellation.requested:

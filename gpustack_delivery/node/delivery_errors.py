@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node.access import REFUSAL
 from gpustack_delivery.download.responses import with_route
@@ -16,7 +16,7 @@ from gpustack_delivery.errors import (
     SourceError,
 )
 
-HUB_FAILURES: Final = frozenset(
+SOURCE_FAILURES: Final = frozenset(
     {
         FailureReason.ACCESS_DENIED,
         FailureReason.SOURCE_UNAVAILABLE,
@@ -58,7 +58,7 @@ def details_for_owner(fault: AttemptError) -> str | None:
 
 
 def with_secret_hint(fault: AttemptError) -> AttemptError:
-    """Return the fault; if the hub denied access, add a hint that no token was sent."""
+    """Return the fault; if the source denied access, add a hint that no token was sent."""
     if fault.reason is not FailureReason.ACCESS_DENIED or isinstance(fault, WithheldError):
         return fault
     if fault.cause is Cause.WEB_PAGE:  # a token would not get past a web filter
@@ -66,7 +66,7 @@ def with_secret_hint(fault: AttemptError) -> AttemptError:
     return fault.reword(f"{fault}; no token was sent, see nodePublishSecretRef")
 
 
-def with_overwrite_hint(fault: AttemptError, kind: HubKind) -> AttemptError:
+def with_overwrite_hint(fault: AttemptError, kind: SourceKind) -> AttemptError:
     """Explain an integrity failure at a source whose files can be overwritten, such as S3."""
     if fault.reason is not FailureReason.INTEGRITY_MISMATCH or not kind.record.overwritten:
         return fault
@@ -76,7 +76,7 @@ def with_overwrite_hint(fault: AttemptError, kind: HubKind) -> AttemptError:
 
 
 def listing_fault(fault: SourceError, summary: str) -> AttemptError:
-    """Convert a hub's failure to list files into an AttemptError; `summary` replaces its text.
+    """Convert a source's failure to list files into an AttemptError; `summary` replaces its text.
 
     Rules: NS-FR-02, NS-FR-03.
     """

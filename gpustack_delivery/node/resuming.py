@@ -36,8 +36,8 @@ from gpustack_delivery.host.paths import is_dir
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.attempts import ABANDONED_SECONDS, Attempts
 from gpustack_delivery.node.collector import Collector
-from gpustack_delivery.node.configuration import Configuration, HubClient
-from gpustack_delivery.node.delivery_errors import HUB_FAILURES
+from gpustack_delivery.node.configuration import Configuration, SourceConnection
+from gpustack_delivery.node.delivery_errors import SOURCE_FAILURES
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ledger.digests import DigestRecord
 from gpustack_delivery.store.node_cache import NodeCache
@@ -68,7 +68,7 @@ class Resumer:
     _started_at: float = field(init=False)
     _reviewing: threading.Lock = field(default_factory=threading.Lock, init=False)
     _causes: dict[str, object] = field(default_factory=dict, init=False)
-    _hub_client: HubClient | None = field(default=None, init=False)
+    _source_connection: SourceConnection | None = field(default=None, init=False)
     _spec: NodeStoreSpec | None = field(default=None, init=False)
 
     def __post_init__(self) -> None:
@@ -86,11 +86,11 @@ class Resumer:
         if not (spec and self.artifacts.synced and self.cache.references.rebuilt):
             return
         try:
-            hub_client = self.configuration.hub_client()
+            source_connection = self.configuration.source_connection()
         except AttemptError:
             return
-        previous = self._hub_client
-        self._hub_client = hub_client
+        previous = self._source_connection
+        self._source_connection = source_connection
         retried = _failures_to_retry(self._spec or spec, spec)
         self._spec = spec
         records = self.cache.digest_records
@@ -98,14 +98,14 @@ class Resumer:
         if retried:
             records.end_backoffs(retried, self.clock.now())
         if previous is None:  # `spec.hub` may have changed while the plugin was down
-            same_or_unknown = (self.configuration.hub_fingerprint or "", "")
-            records.end_backoffs(HUB_FAILURES, self.clock.now(), except_hubs=same_or_unknown)
+            same_or_unknown = (self.configuration.access_fingerprint or "", "")
+            records.end_backoffs(SOURCE_FAILURES, self.clock.now(), except_access=same_or_unknown)
             self._start_downloads(self.cache.waiting.requests())
             return
-        hub_changed = hub_client is not previous
-        if hub_changed:
-            self.attempts.note_hub_change()
-        if hub_changed or retried:
+        access_changed = source_connection is not previous
+        if access_changed:
+            self.attempts.note_access_change()
+        if access_changed or retried:
             self._start_downloads(self._still_waiting())
 
     def review_waits_for_room(self) -> bool:

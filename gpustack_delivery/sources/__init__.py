@@ -1,1 +1,1 @@
-"""Where models come from: the hubs' clients, and local folders."""
+"""Where models come from: the sources' clients, and local folders."""

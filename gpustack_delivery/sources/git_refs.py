@@ -15,7 +15,7 @@ from typing import Final
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.sources.hub_api import call, unavailable, unexpected_response
+from gpustack_delivery.sources.api import call, unavailable, unexpected_response
 
 _MEDIA_TYPE: Final = "application/x-git-upload-pack-advertisement"
 _LINE: Final = re.compile(rb"([0-9a-f]{40}) (\S[^\n]*)\n?")

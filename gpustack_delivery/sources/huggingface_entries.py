@@ -12,7 +12,7 @@ from typing import Any, Final
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.errors import ResolutionReason, SourceError
-from gpustack_delivery.sources.hub_api import invalid, unavailable
+from gpustack_delivery.sources.api import invalid, unavailable
 from gpustack_delivery.sources.listing import Tree
 
 _UNREADABLE: Final = "the hub's tree cannot be read"

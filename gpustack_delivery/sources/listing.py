@@ -13,7 +13,7 @@ from typing import Final
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.patterns import FileSelection, Patterns, check_walked
 from gpustack_delivery.errors import ResolutionReason, SourceError
-from gpustack_delivery.sources.hub_api import unavailable
+from gpustack_delivery.sources.api import unavailable
 
 # A gated repository may show these files to everybody.
 _MODEL_CARD: Final = re.compile(

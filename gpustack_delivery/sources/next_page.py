@@ -13,7 +13,7 @@ from urllib.parse import urljoin, urlsplit
 
 from gpustack_delivery.net.http import HttpResponse
 from gpustack_delivery.net.redirects import same_origin
-from gpustack_delivery.sources.hub_api import unavailable
+from gpustack_delivery.sources.api import unavailable
 
 API: Final = "/api/models/"
 _PUBLIC: Final = {"huggingface.co", "www.huggingface.co", "hf.co"}

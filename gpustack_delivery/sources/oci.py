@@ -17,16 +17,16 @@ from urllib.parse import urljoin
 
 from gpustack_delivery.api_types.manifest import ManifestEntry, is_digest, scoped_digest
 from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Omission, Patterns
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.registries import REPOSITORY, REVISION
 from gpustack_delivery.causes import Cause, is_web_page
 from gpustack_delivery.decisions.refusals import ServerKind, registry_message
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.signatures.bundles import SIGN_AGAIN, not_signed
-from gpustack_delivery.sources.hub_api import (
+from gpustack_delivery.sources.api import (
     call,
     decode,
     for_each,
@@ -72,8 +72,8 @@ _REPACK: Final = (
 )
 
 
-class Registries(Hub):
-    """`ports.Hub` for OCI registries; thread-safe.
+class Registries(SourceClient):
+    """`ports.SourceClient` for OCI registries; thread-safe.
 
     Args:
         registries: the value of the Setting that lists the allowed registries.
@@ -187,7 +187,7 @@ class Registries(Hub):
     def signer(self, repository: str, token: Token | None) -> RegistryLogin:
         """Return the shared login for a repository and credential, which caches its token."""
         name, _, path = repository.partition("/")
-        registry = named_endpoint(HubKind.OCI, self._registries, name)
+        registry = named_endpoint(SourceKind.OCI, self._registries, name)
         login = RegistryLogin(self._http, registry, path, token)
         return self._logins.setdefault((repository, token), login)
 
@@ -241,7 +241,7 @@ class Registries(Hub):
         if not REPOSITORY.fullmatch(repository):
             raise invalid("the reference must be REGISTRY/PATH with a tag or a digest")
         name, _, path = repository.partition("/")
-        return f"{named_endpoint(HubKind.OCI, self._registries, name).url}/v2/{path}"
+        return f"{named_endpoint(SourceKind.OCI, self._registries, name).url}/v2/{path}"
 
 
 def _digest(response: HttpResponse) -> str:
@@ -331,7 +331,7 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
         )
     if layer.get("urls"):
         raise invalid(f"the layer {path!a:.200} lies outside the registry; {_REPACK}")
-    scoped = scoped_digest(digest.removeprefix("sha256:"), (HubKind.OCI.value, registry))
+    scoped = scoped_digest(digest.removeprefix("sha256:"), (SourceKind.OCI.value, registry))
     return ManifestEntry(path.removeprefix("./"), size, scoped)
 
 

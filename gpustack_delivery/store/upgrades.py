@@ -105,7 +105,7 @@ def unrecorded_namespaces(marker: Json) -> AllowedNamespaces:
     if marker.get("attempt") == 0 and "source" not in marker:  # an import; downloads count from 1
         return EVERYONE
     # A tree from a peer may be a copy of an import, which every namespace may mount, so its
-    # allowed namespaces are unknown. A tree from the hub cannot be such a copy.
+    # allowed namespaces are unknown. A tree from the origin cannot be such a copy.
     if marker.get("source") == ByteSource.HUB:
         return NOBODY
     return UNRECORDED

@@ -13,7 +13,7 @@ from gpustack_delivery.decisions.health import ClusterHealth, NodeState, is_stra
 from gpustack_delivery.decisions.pods.restarting import Obstacle, Restarts
 from gpustack_delivery.kube.contact import CUT_OFF_SECONDS
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.worker.controllers import HubObserver
+from gpustack_delivery.worker.controllers import SourceObserver
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.node_health import NodeJudge
 from gpustack_delivery.worker.settings import Settings
@@ -22,7 +22,7 @@ SETTLING_SECONDS: Final = 180.0
 """How long a node must be unhealthy to be counted, so that reboots and new nodes raise no alert."""
 
 
-class TermObserver(HubObserver, Protocol):
+class TermObserver(SourceObserver, Protocol):
     """A metrics receiver that also exports counts of unhealthy nodes, artifacts and Settings."""
 
     def follow_health(self, read: Callable[[], ClusterHealth] | None) -> None:

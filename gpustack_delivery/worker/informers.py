@@ -43,7 +43,7 @@ from gpustack_delivery.api_types.resources import (
     Json,
     Resource,
 )
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.credentials import secret_data
 from gpustack_delivery.api_types.sources.roles import RoleSecret
 from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
@@ -63,9 +63,9 @@ from gpustack_delivery.kube.optional import OptionalKinds
 from gpustack_delivery.ports import Clock, Kube, ListSelection
 from gpustack_delivery.redaction import Token
 
-# These types never hold a hub token, and Helm's Secrets are large.
+# These types never hold a source token, and Helm's Secrets are large.
 _CREDENTIAL_TYPES: Final = "type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token"
-_CREDENTIAL_KEYS: Final = frozenset(key for kind in HubKind for key in kind.record.secret.keys)
+_CREDENTIAL_KEYS: Final = frozenset(key for kind in SourceKind for key in kind.record.secret.keys)
 _CONFIGZ_MINOR: Final = 33
 """The first Kubernetes minor version with the `nodes/configz` permission."""
 

@@ -29,11 +29,11 @@ from gpustack_delivery.worker.controllers.startup_taint import StartupTaint
 from gpustack_delivery.worker.controllers.stores import Stores
 from gpustack_delivery.worker.controllers.suspect_pods import SuspectPods
 from gpustack_delivery.worker.health import Health, TermObserver
-from gpustack_delivery.worker.hubs import Hubs, OpenHub
 from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.node_health import NodeJudge
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.settings import Settings
+from gpustack_delivery.worker.source_clients import OpenSourceClient, SourceClients
 
 _SYNC_SECONDS: Final = 30.0
 
@@ -67,7 +67,7 @@ class LeaderTerm:
         options: WorkerOptions,
         username: str,
         observer: TermObserver,
-        open_hub: OpenHub,
+        open_source_client: OpenSourceClient,
         ca_pem: Callable[[], str],
         on_prefetch_change: Callable[[], None],
     ) -> None:
@@ -75,10 +75,12 @@ class LeaderTerm:
         secrets_in = options.namespace if options.watches_own_secrets else ""
         self._informers = Informers(kube, clock, secrets_in, options.namespace)
         self._settings = _new_settings(kube, clock, options, events)
-        hubs = Hubs(kube, options.namespace, self._settings.values_for_source, open_hub)
+        clients = SourceClients(
+            kube, options.namespace, self._settings.values_for_source, open_source_client
+        )
         context = ControllerContext(kube, clock, observer, self._informers, self._settings, events)
-        keys = RoleKeys(context, hubs, username=username)
-        sources = ArtifactSources(kube, self._informers, hubs, events, clock, keys)
+        keys = RoleKeys(context, clients, username=username)
+        sources = ArtifactSources(kube, self._informers, clients, events, clock, keys)
         digest_index = DigestIndex(self._informers)
         nodes = NodeJudge(context)
         self._controllers: list[LeaderComponent] = [

@@ -64,9 +64,9 @@ class WorkerMetrics:
             **self._named("admission_reviews"), labelnames=["resource", "result"]
         )
 
-        self._hub_queries = Counter(**self._named("hub_questions"), labelnames=["result"])
+        self._source_queries = Counter(**self._named("hub_questions"), labelnames=["result"])
         for result in ("Answered", *ResolutionReason):
-            self._hub_queries.labels(result)
+            self._source_queries.labels(result)
 
         self._read_health: Callable[[], ClusterHealth] | None = None
         self._nodes = Gauge(**self._named("nodes"), labelnames=["state"])
@@ -95,9 +95,9 @@ class WorkerMetrics:
         self._reconciles.labels(controller, result).inc()
         self._seconds.labels(controller).observe(seconds)
 
-    def hub_queried(self, result: str) -> None:
-        """Count a hub query: `Answered`, or the reason why it failed."""
-        self._hub_queries.labels(result).inc()
+    def source_queried(self, result: str) -> None:
+        """Count a source query: `Answered`, or the reason why it failed."""
+        self._source_queries.labels(result).inc()
 
     def reviewed(self, resource: str, result: str) -> None:
         """Record one admission review; the result is allowed, denied or failed."""

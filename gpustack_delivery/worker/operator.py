@@ -38,12 +38,12 @@ from gpustack_delivery.worker.certificates import (
     SharedSecret,
 )
 from gpustack_delivery.worker.controllers.ca_bundles import inject_ca_into_webhooks
-from gpustack_delivery.worker.hubs import OpenHub, open_hub
 from gpustack_delivery.worker.identity import discover_username
 from gpustack_delivery.worker.leader_term import LeaderTerm
 from gpustack_delivery.worker.metrics import WorkerMetrics
 from gpustack_delivery.worker.options import WorkerOptions
 from gpustack_delivery.worker.public_api.service import PATHS, PublicApi
+from gpustack_delivery.worker.source_clients import OpenSourceClient, open_source_client
 
 _EXPIRED_PAUSE_SECONDS: Final = 5.0
 _START_ATTEMPTS: Final = 30
@@ -65,7 +65,7 @@ class Worker:
         options: WorkerOptions,
         clock: Clock,
         kube: Kube,
-        open_hub_client: OpenHub | None = None,
+        open_client: OpenSourceClient | None = None,
         *,
         forwarder: ApiForwarder | None = None,
         plugins: PluginDownloads | None = None,
@@ -74,8 +74,8 @@ class Worker:
         self._username = ""
         self._clock = clock
         self._kube = kube
-        self._open_hub = open_hub_client or partial(
-            open_hub, rate_limits=RateLimits(clock), slow_servers=SlowServers()
+        self._open_source_client = open_client or partial(
+            open_source_client, rate_limits=RateLimits(clock), slow_servers=SlowServers()
         )
         self._metrics = WorkerMetrics()
         self._source = self._certificate_source()
@@ -207,7 +207,7 @@ class Worker:
             options=self._options,
             username=self._username,
             observer=self._metrics,
-            open_hub=self._open_hub,
+            open_source_client=self._open_source_client,
             ca_pem=lambda: self.ca_pem,
             on_prefetch_change=self._lookups.notify_change,
         )

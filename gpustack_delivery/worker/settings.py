@@ -21,7 +21,7 @@ from gpustack_delivery.api_types.resources import (
     VALIDATING_WEBHOOKS,
     Json,
 )
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.kept_settings import (
     LOSS_REMEDY,
     PROTECTIONS,
@@ -166,7 +166,7 @@ class Settings(BackgroundThread):
         """Return every Setting's value as text. Only the signature policy can be invalid."""
         return dict(self._in_force.values)
 
-    def values_for_source(self, kind: HubKind) -> dict[str, str]:
+    def values_for_source(self, kind: SourceKind) -> dict[str, str]:
         """Return all Settings' values, unless an invalid one forbids using this kind of source.
 
         Raises:
@@ -178,7 +178,7 @@ class Settings(BackgroundThread):
         return dict(now.values)
 
     @property
-    def blocked_sources(self) -> frozenset[HubKind]:
+    def blocked_sources(self) -> frozenset[SourceKind]:
         """Return the kinds of sources that an invalid Setting blocks."""
         return frozenset(self._in_force.blocked)
 

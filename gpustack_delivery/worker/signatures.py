@@ -16,12 +16,12 @@ from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.patterns import FileSelection, Patterns
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.signatures.bundles import SIGN_AGAIN, not_signed, verify_bundle
 from gpustack_delivery.signatures.policy import TrustedSigner
+from gpustack_delivery.sources.api import for_each, unavailable
 from gpustack_delivery.sources.checksums import SIGNATURE, is_wanted, needs_checksum, stored_path
-from gpustack_delivery.sources.hub_api import for_each, unavailable
 
 # The files that need no signature, each with the size up to which it is exempt. A hub writes
 # .gitattributes after the publisher has signed the folder.
@@ -40,7 +40,7 @@ class ListedRevision:
         moving: a branch or tag whose latest commit may have a newer signature of the same files.
     """
 
-    hub: Hub
+    client: SourceClient
     repository: str
     commit: str
     token: Token | None
@@ -72,7 +72,7 @@ class SignatureCheck:
 
         Raises:
             SourceError: only if a signature is required and none was verified. The reason is
-                `NotSigned`, or that of the hub's own failure.
+                `NotSigned`, or that of the source's own failure.
         """
         signed = _to_be_signed(revision.patterns.filter(revision.files))
         if self.seen and (not signed or any(one.path in _UNSIGNED_BYTES for one in signed)):
@@ -114,7 +114,7 @@ def _bundles(revision: ListedRevision) -> Iterator[bytes]:
     yield from (_read(revision, entry) for entry in revision.files if entry.path == SIGNATURE)
     if revision.moving:
         yield from _later_bundles(revision)
-    yield from revision.hub.signatures(revision.repository, revision.commit, revision.token)
+    yield from revision.client.signatures(revision.repository, revision.commit, revision.token)
 
 
 def _later_bundles(revision: ListedRevision) -> Iterator[bytes]:
@@ -123,14 +123,16 @@ def _later_bundles(revision: ListedRevision) -> Iterator[bytes]:
     Adding a signature creates a new commit. The signature covers files and not a commit, so it is
     also valid for the resolved commit if the files are the same.
     """
-    hub = revision.hub
+    client = revision.client
     repository = revision.repository
     token = revision.token
     try:
-        commit = hub.resolve(repository, revision.moving, token)
+        commit = client.resolve(repository, revision.moving, token)
         if commit != revision.commit:
             later = replace(revision, commit=commit)
-            listed = hub.list_tree(repository, commit, token, FileSelection(Patterns((SIGNATURE,))))
+            listed = client.list_tree(
+                repository, commit, token, FileSelection(Patterns((SIGNATURE,)))
+            )
             yield from (_read(later, entry) for entry in listed)
     except SourceError as fault:
         if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:
@@ -159,7 +161,7 @@ def _verify_files(revision: ListedRevision, signed: Mapping[str, str]) -> None:
     """Check that the selected files are the signed ones, given as their SHA-256 by path.
 
     Raises:
-        SourceError: `NotSigned` if they differ, or the hub's own failure.
+        SourceError: `NotSigned` if they differ, or the source's own failure.
     """
     listed = {entry.path: entry for entry in revision.files}
     keeps = revision.patterns.keeps
@@ -200,7 +202,7 @@ def _read(revision: ListedRevision, entry: ManifestEntry) -> bytes:
             f"{BODY_LIMIT_BYTES >> 20} MiB; a file in Git LFS is not read"
         )
         raise SourceError(ResolutionReason.NOT_SIGNED, message)
-    content = revision.hub.read_file(revision.repository, revision.commit, entry, revision.token)
+    content = revision.client.read_file(revision.repository, revision.commit, entry, revision.token)
     if entry.algorithm == "sha256":
         digest = hashlib.sha256(content)
     else:

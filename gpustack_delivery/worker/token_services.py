@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from typing import ClassVar, Final
 from urllib.parse import urlencode, urlsplit
 
-from gpustack_delivery.api_types.sources import HubKind, roles
+from gpustack_delivery.api_types.sources import SourceKind, roles
 from gpustack_delivery.api_types.sources.roles import RoleRequest
 from gpustack_delivery.api_types.wire import parse_time
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
@@ -28,7 +28,7 @@ from gpustack_delivery.decisions.settings import ENDPOINTS
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.redaction import Token, quote_server
-from gpustack_delivery.sources.hub_api import post_form, unavailable
+from gpustack_delivery.sources.api import post_form, unavailable
 
 LIFETIME_SECONDS: Final = 3600
 """The lifetime that is requested for keys: the longest that every AWS role allows."""
@@ -70,7 +70,7 @@ class TokenService(ABC):
         self._http = http
         self._url = url
         self._role = request.role
-        self._setting = ENDPOINTS[request.hub].name
+        self._setting = ENDPOINTS[request.kind].name
         self.audience = audience
         self._prepare()
         self.audience = self.audience or url
@@ -297,11 +297,11 @@ def token_service(http: Http, endpoint: NamedEndpoint, request: RoleRequest) -> 
     if not urls:
         raise unavailable(
             f"the endpoint {endpoint.name} has no token service; an administrator adds sts=URL "
-            f"to it in the Setting {ENDPOINTS[request.hub].name}"
+            f"to it in the Setting {ENDPOINTS[request.kind].name}"
         )
     url = urls[-1]
     audience = "".join(endpoint.values("audience")[-1:])
-    if request.hub is not HubKind.S3:
+    if request.kind is not SourceKind.S3:
         return Entra(http, url, audience, request)
     # Google has no option of its own, because release 0.5.0 rejects the whole Setting for an option
     # that it does not know.

@@ -11,9 +11,9 @@ from gpustack_delivery.decisions.artifacts import artifact_conditions, node_coun
 from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepSuccess
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
 from gpustack_delivery.errors import ResolutionReason
-from gpustack_delivery.worker import hub_queries
+from gpustack_delivery.worker import source_queries
 from gpustack_delivery.worker.controllers import artifact_sources, artifacts
-from gpustack_delivery.worker.hub_queries import HubQuery
+from gpustack_delivery.worker.source_queries import SourceQuery
 from tests.mutants.seams import Patch, breaks, wrapping
 
 
@@ -75,7 +75,7 @@ def delays_revocation_for_a_missing_secret(patch: Patch) -> None:
 
 @breaks("AR-ANC-01")
 def ignores_the_expected_digest(patch: Patch) -> None:
-    for module in (resolution, hub_queries):
+    for module in (resolution, source_queries):
         patch.setattr(module, "compare", lambda spec, status, outcome: outcome)
 
 
@@ -104,7 +104,7 @@ def anchors_around_refusals(
 
 
 @breaks("AR-ANC-03")
-@wrapping(resolution, "hub_step")
+@wrapping(resolution, "source_step")
 def probes_what_is_anchored(original: Any, spec: Any, status: Any) -> Step:
     """Deliberate bug: revalidate an artifact with `expectedDigest` without listing its files."""
     step = original(spec, status)
@@ -114,7 +114,7 @@ def probes_what_is_anchored(original: Any, spec: Any, status: Any) -> Step:
 
 
 @breaks("AR-ANC-03")
-@wrapping(HubQuery, "run")
+@wrapping(SourceQuery, "run")
 def lists_the_branch_again(original: Any, query: Any, hub: Any, action: Any) -> Any:
     """Deliberate bug: recheck `expectedDigest` against the branch, not the resolved commit."""
     if action is ResolutionAction.RELIST:

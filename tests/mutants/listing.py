@@ -10,13 +10,13 @@ from typing import Any
 from gpustack_delivery.api_types import manifest, patterns
 from gpustack_delivery.api_types.artifact import ArtifactStatus
 from gpustack_delivery.api_types.manifest import Manifest
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions import refusals
 from gpustack_delivery.decisions.artifacts.outcomes import ResolvedRevision
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.sources import huggingface, huggingface_entries, modelscope, next_page
-from gpustack_delivery.worker.hub_queries import HubQuery
+from gpustack_delivery.worker.source_queries import SourceQuery
 from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 
@@ -55,7 +55,7 @@ def stops_at_the_first_page(patch: Patch) -> None:
 
 
 @breaks("AR-HF-01")
-@wrapping(HubQuery, "run")
+@wrapping(SourceQuery, "run")
 def follows_the_branch(original: Any, query: Any, hub: Any, _action: Any) -> Any:
     """Deliberate bug: resolve the revision again at every revalidation."""
     anew = replace(query.artifact, status=ArtifactStatus())
@@ -118,13 +118,13 @@ def accepts_duplicate_entries(patch: Patch) -> None:
 
 
 @breaks("AR-DIG-03")
-@wrapping(HubQuery, "run")
+@wrapping(SourceQuery, "run")
 def includes_the_hub_in_the_digest(original: Any, query: Any, hub: Any, action: Any) -> Any:
     outcome = original(query, hub, action)
     source = query.source
-    if source.hub is HubKind.HUGGING_FACE or not isinstance(outcome, ResolvedRevision):
+    if source.kind is SourceKind.HUGGING_FACE or not isinstance(outcome, ResolvedRevision):
         return outcome
-    salted = hashlib.sha256(f"{source.hub} {outcome.manifest_digest}".encode())
+    salted = hashlib.sha256(f"{source.kind} {outcome.manifest_digest}".encode())
     return replace(outcome, manifest_digest=f"sha256:{salted.hexdigest()}")
 
 

@@ -13,7 +13,7 @@ from typing import Final
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.sources.buckets import ACCESS_KEY
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.sources.buckets.client import Buckets
 from tests import servers
 from tests.performance.bench import OURS, Bench
 from tests.performance.contenders import HubRepository, timed_download

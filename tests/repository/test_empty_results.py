@@ -13,8 +13,8 @@ from tests.repository.tree import sources
 PIECES_OF_TEXT: Final = {
     "cli.doctor.certificate._read",
     "cli.doctor.finding.collect",
-    "cli.doctor.hubs._ca_bundle",
-    "cli.doctor.hubs._files",
+    "cli.doctor.sources._ca_bundle",
+    "cli.doctor.sources._files",
     "cli.source_urls.sent",
     "decisions.authorization._kubelet_hint",
     "decisions.inventory.describe_source",
@@ -27,7 +27,7 @@ PIECES_OF_TEXT: Final = {
     "sources.hub_environment.read_authorities",
     "version._read",
     "version.commit_suffix",
-    "worker.hubs._ca_bundle",
+    "worker.source_clients._ca_bundle",
     "worker.public_api.tables._signed_by",
 }
 """These return a clause, a cell of a table or a file's content, which may have no characters."""

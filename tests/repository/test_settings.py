@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.api_types.node_store import NodeStoreSpec
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.wire import camel_case
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.settings import NODE_FIELDS, Setting
@@ -61,6 +61,6 @@ def test_a_setting_fills_every_field_of_the_crd() -> None:
     assert not unfilled, f"no Setting in decisions/settings.py has a node_field for {unfilled}"
 
 
-def test_every_kind_of_hub_has_a_setting() -> None:
-    missing = set(HubKind) - settings.ENDPOINTS.keys()
+def test_every_kind_of_source_has_a_setting() -> None:
+    missing = set(SourceKind) - settings.ENDPOINTS.keys()
     assert not missing, f"add an _endpoint_setting for {missing} to decisions/settings.py"

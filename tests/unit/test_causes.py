@@ -21,9 +21,9 @@ from gpustack_delivery.errors import AttemptError, SourceError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.node.delivery_errors import listing_fault
-from gpustack_delivery.ports import Hub
-from gpustack_delivery.sources.buckets.hub import Buckets
-from gpustack_delivery.sources.hub_api import unavailable
+from gpustack_delivery.ports import SourceClient
+from gpustack_delivery.sources.api import unavailable
+from gpustack_delivery.sources.buckets.client import Buckets
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.modelscope import ModelScope
 from gpustack_delivery.sources.oci import Registries
@@ -98,7 +98,7 @@ class Asked:
     """Sends the worker's and a node's requests to a model source that has a failing server."""
 
     http: Http
-    hub: Hub
+    hub: SourceClient
     repository: str = REPOSITORY
     commit: str = COMMIT
 
@@ -217,7 +217,7 @@ def test_a_failure_says_that_it_went_through_a_proxy(party: str, answer: Handler
     ],
 )
 def test_a_hubs_own_refusal_is_told_from_a_proxys(
-    hub_class: Callable[[str, Http], Hub], answer: Handler, *, foreign: bool
+    hub_class: Callable[[str, Http], SourceClient], answer: Handler, *, foreign: bool
 ) -> None:
     """That holds for a listing, and for a file, of which a check reads no body."""
     with Origin(answer) as server, closing(Http(environment={})) as http:

@@ -1,5 +1,5 @@
-"""The kinds of hub: how a spec names each, where it is reached, and the format of its Secrets."""
+"""The kinds of source: how a spec names each, where it is reached, and its Secrets' format."""
 
-from gpustack_delivery.api_types.sources.kinds import HOST_ALIASES, HubKind, HubSource
+from gpustack_delivery.api_types.sources.kinds import HOST_ALIASES, RemoteSource, SourceKind
 
-__all__ = ["HOST_ALIASES", "HubKind", "HubSource"]
+__all__ = ["HOST_ALIASES", "RemoteSource", "SourceKind"]

@@ -1,4 +1,4 @@
-"""Reads credentials from Secrets. Each becomes one `Token`, which only the hub's client parses."""
+"""Reads a Secret's credential as one `Token`, which only the source's client parses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kinds of hub. Each has one record with everything specific to it except its client."""
+"""The kinds of source. Each has one record with everything specific to it except its client."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from gpustack_delivery.api_types.sources import buckets, containers, credentials
 from gpustack_delivery.redaction import Token
 
 
-class HubKind(StrEnum):
-    """The hubs, by the name of their member in `spec.source`."""
+class SourceKind(StrEnum):
+    """The kinds of remote source, by the name of their member in `spec.source`."""
 
     HUGGING_FACE = "huggingFace"
     MODEL_SCOPE = "modelScope"
@@ -21,8 +21,8 @@ class HubKind(StrEnum):
     AZURE_BLOB = "azureBlob"
 
     @property
-    def record(self) -> HubRecord:
-        """Return the properties of this kind of hub."""
+    def record(self) -> KindRecord:
+        """Return the properties of this kind of source."""
         return _RECORDS[self]
 
     @property
@@ -30,26 +30,34 @@ class HubKind(StrEnum):
         """Return the revision of a source that names none."""
         return self.record.default_revision
 
+    @property
+    def is_model_hub(self) -> bool:
+        """Return whether this is Hugging Face or ModelScope, rather than a bucket or a registry.
+
+        Only model hubs support Engine delivery and the fallback to an expected digest.
+        """
+        return self.record.endpoint_options is None
+
 
 @dataclass(frozen=True, slots=True)
-class HubSource:
-    """A repository at a revision; `secret_name` is empty for public access.
+class RemoteSource:
+    """A repository at a revision, which nodes download; `secret_name` is empty for public access.
 
-    The format of `repository` and `revision` depends on the kind of hub.
+    The format of `repository` and `revision` depends on the kind of source.
     """
 
-    hub: HubKind
+    kind: SourceKind
     repository: str
     revision: str = ""
     secret_name: str = ""
 
     @classmethod
-    def from_wire(cls, hub: HubKind, member: Mapping[str, Any]) -> Self:
+    def from_wire(cls, kind: SourceKind, member: Mapping[str, Any]) -> Self:
         """Read a member of `spec.source`."""
-        repository, revision = hub.record.read_address(member)
+        repository, revision = kind.record.read_address(member)
         if revision is None:
-            revision = hub.default_revision
-        return cls(hub, repository, revision, (member.get("secretRef") or {}).get("name", ""))
+            revision = kind.default_revision
+        return cls(kind, repository, revision, (member.get("secretRef") or {}).get("name", ""))
 
     @property
     def model_name(self) -> str:
@@ -58,7 +66,7 @@ class HubSource:
 
     def credential(self, secret: Mapping[str, str]) -> Token | None:
         """Return this source's credential from the data of a Secret, None if that has none."""
-        return self.hub.record.secret.read(secret, self.repository)
+        return self.kind.record.secret.read(secret, self.repository)
 
 
 def _read_repository(member: Mapping[str, Any]) -> tuple[str, str | None]:
@@ -66,13 +74,13 @@ def _read_repository(member: Mapping[str, Any]) -> tuple[str, str | None]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HubRecord:
-    """The properties of one kind of hub.
+class KindRecord:
+    """The properties of one kind of source.
 
     Args:
-        title: the hub's name in messages.
-        access_field: the field of `HubAccess` that has the hub's endpoints.
-        secret: how a Secret holds the hub's credential.
+        title: the source's name in messages.
+        access_field: the field of `SourceAccess` that has the source's endpoints.
+        secret: how a Secret holds the source's credential.
         read_address: returns the repository and the optional revision of a `spec.source` member.
         default_revision: the revision of a source that names none.
         aliases: maps other host names of the public hub to its canonical host name.
@@ -100,21 +108,13 @@ class HubRecord:
     layout: buckets.Layout | None = None
     overwritten: str = ""
 
-    @property
-    def is_model_hub(self) -> bool:
-        """Return whether this is Hugging Face or ModelScope, rather than a bucket or a registry.
-
-        Only model hubs support Engine delivery and the fallback to an expected digest.
-        """
-        return self.endpoint_options is None
-
 
 _OVERWRITTEN: Final = (
     "an object or its checksum file was overwritten, or that file is wrong; write it anew "
     "and create another ModelArtifact"
 )
 _RECORDS: Final = {
-    HubKind.HUGGING_FACE: HubRecord(
+    SourceKind.HUGGING_FACE: KindRecord(
         title="Hugging Face",
         access_field="hugging_face_endpoint",
         default_revision="main",
@@ -122,7 +122,7 @@ _RECORDS: Final = {
         token_variable="HF_TOKEN",  # noqa: S106 - a variable's name
         client_files=frozenset({".git", ".cache/huggingface"}),
     ),
-    HubKind.MODEL_SCOPE: HubRecord(
+    SourceKind.MODEL_SCOPE: KindRecord(
         title="ModelScope",
         access_field="model_scope_endpoint",
         default_revision="master",
@@ -130,7 +130,7 @@ _RECORDS: Final = {
         token_variable="MODELSCOPE_API_TOKEN",  # noqa: S106 - a variable's name
         client_files=frozenset({".git", ".msc", ".mdl", ".mv", "._____temp"}),
     ),
-    HubKind.S3: HubRecord(
+    SourceKind.S3: KindRecord(
         title="S3",
         access_field="s3_endpoints",
         secret=buckets.ACCESS_KEY,
@@ -146,7 +146,7 @@ _RECORDS: Final = {
         layout=buckets.LAYOUT,
         overwritten=_OVERWRITTEN,
     ),
-    HubKind.OCI: HubRecord(
+    SourceKind.OCI: KindRecord(
         title="OCI",
         access_field="oci_registries",
         secret=registries.LOGIN,
@@ -155,7 +155,7 @@ _RECORDS: Final = {
         endpoint_options={"host": registries.HOST_PATTERN},
         address_problems=registries.address_problems,
     ),
-    HubKind.AZURE_BLOB: HubRecord(
+    SourceKind.AZURE_BLOB: KindRecord(
         title="Azure Blob Storage",
         access_field="azure_accounts",
         secret=containers.CREDENTIAL,

@@ -15,7 +15,7 @@ from gpustack_delivery.api_types.artifact import ArtifactStatus
 from gpustack_delivery.api_types.resources import GROUP
 from gpustack_delivery.api_types.sources.credentials import secret_data
 from gpustack_delivery.api_types.sources.expiry import claims_of
-from gpustack_delivery.api_types.sources.kinds import HubKind, HubSource
+from gpustack_delivery.api_types.sources.kinds import RemoteSource, SourceKind
 from gpustack_delivery.api_types.sources.roles import RoleSecret
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.errors import RefusedError, ResolutionReason
@@ -25,11 +25,11 @@ SEND_TO: Final = f"{GROUP}/send-to"
 """The annotation with which a Secret names the servers that may get it, separated by commas."""
 
 _CLUSTER_TOKENS: Final = ("kubernetes.io/service-account-token", "bootstrap.kubernetes.io/token")
-_OTHER_HUBS_PREFIX: Final = {HubKind.HUGGING_FACE: "ms-", HubKind.MODEL_SCOPE: "hf_"}
+_OTHER_HUBS_PREFIX: Final = {SourceKind.HUGGING_FACE: "ms-", SourceKind.MODEL_SCOPE: "hf_"}
 
 
 def check_purpose(
-    secret: Mapping[str, Any], source: HubSource, token: Token, server_url: Callable[[], str]
+    secret: Mapping[str, Any], source: RemoteSource, token: Token, server_url: Callable[[], str]
 ) -> None:
     """Check that a Secret may be sent to a source.
 
@@ -48,20 +48,20 @@ def check_purpose(
             f"the Secret {metadata['name']} is a login to this cluster, which is never sent to a "
             "source; create an artifact that names a Secret with the source's own credential"
         )
-    is_model_hub = source.hub.record.is_model_hub
+    is_model_hub = source.kind.is_model_hub
     if is_model_hub:
-        server = source.hub.value
+        server = source.kind.value
     else:
         server = source.repository.partition("/")[0]
     annotations = metadata.get("annotations") or {}
     if SEND_TO in annotations:
         allowed = server in map(str.strip, annotations[SEND_TO].split(","))
     elif is_model_hub:
-        allowed = secret.get("type", "Opaque") == "Opaque" and not _is_foreign(source.hub, token)
-    elif _was_issued_for(secret, source.hub, server):
+        allowed = secret.get("type", "Opaque") == "Opaque" and not _is_foreign(source.kind, token)
+    elif _was_issued_for(secret, source.kind, server):
         allowed = True
     else:
-        is_meant_for = source.hub.record.secret.is_meant_for
+        is_meant_for = source.kind.record.secret.is_meant_for
         allowed = is_meant_for(secret_data(secret), source.repository, token, server_url)
     if allowed:
         return
@@ -92,18 +92,18 @@ def was_already_sent(secret: Mapping[str, Any], status: ArtifactStatus) -> bool:
     return bool(writes) and all(at is not None and at <= resolved.resolved_time for at in writes)
 
 
-def _was_issued_for(secret: Mapping[str, Any], hub: HubKind, server: str) -> bool:
+def _was_issued_for(secret: Mapping[str, Any], kind: SourceKind, server: str) -> bool:
     """Return whether a Secret holds the keys for this server that it has asked the worker for."""
     role = RoleSecret.from_wire(secret)
     if role is None or not role.expires_at:
         return False
-    return (role.request.hub, role.request.endpoint) == (hub, server)
+    return (role.request.kind, role.request.endpoint) == (kind, server)
 
 
-def _is_foreign(hub: HubKind, token: Token) -> bool:
+def _is_foreign(kind: SourceKind, token: Token) -> bool:
     """Return whether a token is recognizably for Kubernetes or for the other model hub.
 
     The contract requires any other token to be sent to the model hub.
     """
     of_kubernetes = str(claims_of(token).get("sub")).startswith("system:serviceaccount:")
-    return of_kubernetes or token.reveal().startswith(_OTHER_HUBS_PREFIX[hub])
+    return of_kubernetes or token.reveal().startswith(_OTHER_HUBS_PREFIX[kind])

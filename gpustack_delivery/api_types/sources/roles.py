@@ -12,7 +12,7 @@ from gpustack_delivery.api_types.resources import GROUP, Json
 from gpustack_delivery.api_types.sources.buckets import KEY_NAMES
 from gpustack_delivery.api_types.sources.credentials import TOKEN_KEY, secret_data
 from gpustack_delivery.api_types.sources.expiry import EXPIRY_KEY, EXPIRY_KEYS, expiry_of
-from gpustack_delivery.api_types.sources.kinds import HubKind
+from gpustack_delivery.api_types.sources.kinds import SourceKind
 from gpustack_delivery.api_types.wire import format_time, parse_time
 from gpustack_delivery.redaction import Token
 
@@ -38,14 +38,16 @@ class RoleRequest:
     service_account: str
     endpoint: str
     role: str
-    hub: HubKind = HubKind.S3
+    kind: SourceKind = SourceKind.S3
 
     @classmethod
     def from_annotations(cls, notes: Mapping[str, str]) -> Self:
         """Read the annotations of a Secret that names a ServiceAccount."""
         account = notes[SERVICE_ACCOUNT]
         if AZURE_ACCOUNT in notes:
-            return cls(account, notes[AZURE_ACCOUNT], notes.get(CLIENT_ID, ""), HubKind.AZURE_BLOB)
+            return cls(
+                account, notes[AZURE_ACCOUNT], notes.get(CLIENT_ID, ""), SourceKind.AZURE_BLOB
+            )
         return cls(account, notes.get(ENDPOINT, ""), notes.get(ROLE, ""))
 
     def __str__(self) -> str:
@@ -78,7 +80,7 @@ class RoleSecret:
             return None
         request = RoleRequest.from_annotations(notes)
         data = secret_data(body)
-        form = request.hub.record.secret
+        form = request.kind.record.secret
         keys = form.read(data, "")
         if keys and notes.get(_ISSUED_FOR) == str(request):
             with suppress(ValueError, OverflowError):
@@ -97,7 +99,7 @@ class RoleSecret:
         if len(keys.parts()) == 1:
             names = (TOKEN_KEY, "expiry")
             # An earlier credential or expiry would be read in place of the access token's.
-            data = dict.fromkeys((*self.request.hub.record.secret.keys, *KEY_NAMES, *EXPIRY_KEYS))
+            data = dict.fromkeys((*self.request.kind.record.secret.keys, *KEY_NAMES, *EXPIRY_KEYS))
         for name, text in zip(names, texts, strict=True):
             data[name] = base64.b64encode(text.encode()).decode()
         notes = {_ISSUED_FOR: str(self.request), _RENEW_AT: format_time(renew_at)}

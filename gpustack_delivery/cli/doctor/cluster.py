@@ -41,9 +41,9 @@ from gpustack_delivery.cli.doctor.pods import check_pods
 from gpustack_delivery.cli.doctor.settings import check_settings
 from gpustack_delivery.cli.doctor.statuses import (
     check_artifacts,
-    check_hubs,
     check_nodes,
     check_prefetches,
+    check_sources,
 )
 from gpustack_delivery.cli.doctor.wiring import (
     check_driver,
@@ -104,7 +104,7 @@ def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Fi
         yield check("CSI driver", partial(check_driver, installation))
         yield check("roles", partial(check_roles, installation))
         yield from check_each("nodes", partial(check_nodes, objects, now))
-    yield check("hubs", partial(check_hubs, objects))
+    yield check("hubs", partial(check_sources, objects))
     yield from check_each("artifacts", partial(check_artifacts, objects, now))
     if our_worker:
         yield from check_each("prefetches", partial(check_prefetches, objects, now))

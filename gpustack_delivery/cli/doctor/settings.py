@@ -14,7 +14,7 @@ from typing import Final
 
 from gpustack_delivery.api_types.node_store import ca_bundle_problem
 from gpustack_delivery.api_types.resources import CONFIG_MAPS, SECRETS, VALIDATING_WEBHOOKS, Json
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, as_alternative, named
 from gpustack_delivery.cli.doctor.installation import Installation
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
@@ -46,8 +46,8 @@ from gpustack_delivery.worker.settings import missing_namespaces
 _CORRECT_SEEDS: Final = "correct the chart's value worker.env"
 _CREATE_SECRET: Final = "kubectl create secret generic {} -n {}"  # noqa: S105 - no password
 _REACHING: Final = {
-    **{settings.ENDPOINTS[kind].name: frozenset({kind}) for kind in HubKind},
-    **dict.fromkeys((HTTPS_PROXY.name, CA_BUNDLE.name), frozenset(HubKind)),
+    **{settings.ENDPOINTS[kind].name: frozenset({kind}) for kind in SourceKind},
+    **dict.fromkeys((HTTPS_PROXY.name, CA_BUNDLE.name), frozenset(SourceKind)),
 }
 """The Settings that say how sources are reached, and the kinds of source that each one affects."""
 
@@ -214,7 +214,7 @@ def _fails(objects: ClusterObjects, name: str) -> bool:
     users = []
     for artifact in objects.artifacts.values():
         source = artifact.spec.source
-        if isinstance(source, HubSource) and source.hub in _REACHING.get(name, ()):
+        if isinstance(source, RemoteSource) and source.kind in _REACHING.get(name, ()):
             users.append(artifact.status)
     reasons = {condition.reason for status in users for condition in status.conditions}
     none_resolves = bool(users) and not any(status.is_resolved for status in users)

@@ -229,8 +229,8 @@ def _foreign_trees(objects: ClusterObjects) -> Iterator[NoticeError]:
         )
 
 
-def check_hubs(objects: ClusterObjects) -> str:
-    """Report the hubs that the worker cannot reach, from the artifacts' conditions."""
+def check_sources(objects: ClusterObjects) -> str:
+    """Report the sources that the worker cannot reach, from the artifacts' conditions."""
     # One entry per artifact, though both of its conditions may have this reason.
     errors = {
         "/".join(key): condition.message
@@ -249,7 +249,7 @@ def check_hubs(objects: ClusterObjects) -> str:
 
 
 def check_artifacts(objects: ClusterObjects, now: float) -> Iterator[ProblemError | str]:
-    """Yield the artifacts that no hub or node can deliver, and those with unhealthy conditions."""
+    """Yield the artifacts that no source or node can deliver, and the unhealthy ones."""
     stranded = ["/".join(key) for key, one in objects.artifacts.items() if is_stranded(one.status)]
     problems: list[ProblemError | str] = []
     if stranded:

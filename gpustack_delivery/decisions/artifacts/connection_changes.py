@@ -17,7 +17,7 @@ from typing import Final
 
 from gpustack_delivery.api_types.artifact import DEGRADED, ArtifactStatus, ModelArtifact
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, find, holds
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.artifacts import fallback, resolution
@@ -65,7 +65,7 @@ def fingerprint(
     )
 
 
-def describe(old: str, new: str, kind: HubKind) -> str | None:
+def describe(old: str, new: str, kind: SourceKind) -> str | None:
     """Name what differs between two fingerprints; None if nothing does, or one is unknown."""
     names = {
         "endpoint": f"the Setting {settings.ENDPOINTS[kind].name}",
@@ -121,7 +121,7 @@ def with_failed_trial(
         failure: the trial's outcome, with the change in its message.
         now: seconds since the epoch.
         interval: the seconds between revalidations.
-        keeps: whether a resolved artifact without a Secret survives its hub's refusal.
+        keeps: whether a resolved artifact without a Secret survives its source's refusal.
     """
     status = artifact.status
     for moment in (now, now + resolution.CONFIRM_SECONDS):

@@ -15,8 +15,8 @@ class StepFailure:
     """Why a resolution step failed.
 
     Attributes:
-        from_hub: False if the step failed before any request was sent to the hub.
-        answered: True if the hub responded with anything but a 5xx status.
+        from_source: False if the step failed before any request was sent to the source.
+        answered: True if the source responded with anything but a 5xx status.
         pause_seconds: the least delay before the next request, such as a Retry-After.
         reached: True if the artifact would have fallen back to its expected digest, had the hub not
             responded.
@@ -26,7 +26,7 @@ class StepFailure:
 
     reason: ResolutionReason
     message: str
-    from_hub: bool = True
+    from_source: bool = True
     answered: bool = False
     pause_seconds: float = 0.0
     reached: bool = False

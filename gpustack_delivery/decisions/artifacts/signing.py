@@ -2,7 +2,7 @@
 
 `status.signers` records who signed the artifact's digest. The digest never changes, so each
 signature is verified only once. Whether the policy still trusts those signers is decided here
-without any request, so an outage of the hub cannot keep an artifact resolved against the policy.
+without any request, so an outage of the source cannot keep an artifact resolved against the policy.
 
 Revalidation keeps looking for signatures by the other trusted signers. An administrator can then
 see from the status which artifacts would stay resolved if one key were withdrawn.
@@ -21,7 +21,7 @@ from gpustack_delivery.api_types.artifact import (
     signed_condition,
 )
 from gpustack_delivery.api_types.conditions import assign, holds
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.artifacts.artifact_conditions import with_revocation
 from gpustack_delivery.decisions.artifacts.outcomes import Outcome, ResolvedRevision, StepFailure
 from gpustack_delivery.decisions.artifacts.resolution import (
@@ -124,13 +124,13 @@ def _delay(
 
     It is 0 if the source has yet to be searched for one, and None for a claim or an image.
     """
-    if not isinstance(artifact.spec.source, HubSource):
+    if not isinstance(artifact.spec.source, RemoteSource):
         return None
     if refusal.reason is ResolutionReason.SOURCE_UNAVAILABLE:
         return retry_delay(refusal)
     if requirement is not None and requirement.fault:
         return REFUSED_SECONDS
-    if refusal.reason is ResolutionReason.NOT_SIGNED and not refusal.from_hub:
+    if refusal.reason is ResolutionReason.NOT_SIGNED and not refusal.from_source:
         return 0.0
     return REFUSED_SECONDS
 
@@ -143,7 +143,7 @@ def _refusal(artifact: ModelArtifact, requirement: SignatureRequirement) -> Step
             "nothing resolves until an administrator corrects the Setting "
             f"{SIGNATURE_POLICY.name}, which {requirement.fault}"
         )
-    elif not isinstance(artifact.spec.source, HubSource):
+    elif not isinstance(artifact.spec.source, RemoteSource):
         message += "a claim or an image cannot be checked: use a hub, a bucket or a registry"
     elif signers:
         message += (
@@ -151,7 +151,7 @@ def _refusal(artifact: ModelArtifact, requirement: SignatureRequirement) -> Step
         )
     else:
         message += "no signature from the source has been verified yet"
-    return StepFailure(ResolutionReason.NOT_SIGNED, message, from_hub=False)
+    return StepFailure(ResolutionReason.NOT_SIGNED, message, from_source=False)
 
 
 def _signers(status: ArtifactStatus) -> list[str]:

@@ -1,6 +1,6 @@
 """Decides which artifacts may use a tree. Knowing a digest is not enough.
 
-An artifact's digest is *proved* if it was computed from the hub's listing, fetched with the
+An artifact's digest is *proved* if it was computed from the source's listing, fetched with the
 artifact's own credential. The artifact's status then has a commit. An artifact that has the digest
 only as its `expectedDigest` may have copied it from anywhere. Such an artifact gets a tree only if
 its namespace is among the tree's *allowed namespaces*: all for a tree that was downloaded without a
@@ -19,7 +19,7 @@ from gpustack_delivery.api_types.allowed_namespaces import (
     Scope,
 )
 from gpustack_delivery.api_types.artifact import ModelArtifact
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.authorization import MountGrant
 
 # `is_access_refusal` looks for this part, which plugins of earlier releases also send.
@@ -58,7 +58,7 @@ def may_have(
     named_privately = False
     for artifact in artifacts:
         source = artifact.spec.source
-        if not (_proves(artifact, grant.digest) and isinstance(source, HubSource)):
+        if not (_proves(artifact, grant.digest) and isinstance(source, RemoteSource)):
             continue
         entitled = _proved_for(source, artifact.metadata.namespace)
         if artifact.status.is_resolved and _includes(entitled, grant.namespace):
@@ -74,7 +74,7 @@ def may_have(
 def allowed_namespaces_of(
     grants: Iterable[MountGrant], of_peers: Iterable[AllowedNamespaces]
 ) -> AllowedNamespaces:
-    """Return who may mount a new tree. Only a grant whose digest the hub confirmed adds to that.
+    """Return who may mount a new tree. Only a grant whose digest the source confirmed adds to that.
 
     Args:
         grants: the artifacts that asked for the download.
@@ -99,7 +99,7 @@ def _proves(artifact: ModelArtifact, digest: str) -> bool:
     return resolved is not None and resolved.is_proved and resolved.manifest_digest == digest
 
 
-def _proved_for(source: HubSource, namespace: str) -> AllowedNamespaces:
+def _proved_for(source: RemoteSource, namespace: str) -> AllowedNamespaces:
     if source.secret_name:
         return AllowedNamespaces(Scope.NAMESPACES, frozenset({namespace}))
     return EVERYONE

@@ -1,11 +1,11 @@
 """Builds the Pods of ModelDeployments and Instances from their templates.
 
-A hub artifact becomes the same inline volume that a user could write by hand, together with a
+A remote artifact becomes the same inline volume that a user could write by hand, together with a
 preference for the nodes that hold the model. A claim or an image is mounted directly, without the
 node plugin.
 
-A Pod with a hub artifact is labelled to have its images pulled during the download (see `pulling`),
-unless its template sets that label itself. The rest of the template is left unchanged.
+A Pod with a remote artifact is labelled to have its images pulled during the download (see
+`pulling`), unless its template sets that label itself. The rest of the template is left unchanged.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final
 from gpustack_delivery.api_types.artifact import ClaimSource, ImageSource, ModelArtifact
 from gpustack_delivery.api_types.metadata import Metadata, OwnerReference
 from gpustack_delivery.api_types.resources import PODS, Json, Resource
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.pods.preference import PREFERRED, prefer
 from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
 from gpustack_delivery.decisions.pods.rendering import volume
@@ -49,7 +49,7 @@ class MountedArtifact:
     @property
     def digest(self) -> str:
         """Return the digest that the node plugin delivers, "" if it delivers nothing."""
-        if isinstance(self.artifact.spec.source, HubSource):
+        if isinstance(self.artifact.spec.source, RemoteSource):
             return self.artifact.status.digest
         return ""
 
@@ -89,7 +89,7 @@ def template_problem(template: Json) -> str | None:
 def mounted(artifact: ModelArtifact, name: str) -> Json:
     """Return the volume through which a Pod mounts an artifact.
 
-    A claim or an image is mounted directly. Only a hub source goes through the node plugin.
+    A claim or an image is mounted directly. Only a remote source goes through the node plugin.
 
     Rule: NS-REQ-02.
     """

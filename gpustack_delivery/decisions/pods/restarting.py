@@ -23,7 +23,7 @@ from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeploy
 from gpustack_delivery.api_types.node_store import NodeModelStore
 from gpustack_delivery.api_types.plugin_pods import PluginPod
 from gpustack_delivery.api_types.resources import CLAIMS, SECRETS, Json, Resource
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.artifacts.connection_changes import (
     REFUSED_AFTER_CHANGE,
     failed_trial,
@@ -141,7 +141,7 @@ class Restarts:
             return Obstacle.ARTIFACT_REVOKED if revoked else Obstacle.ARTIFACT_REPLACED, refused
         source = artifact.spec.source
         # The artifact's own Secret exists, or the artifact would not be resolved.
-        is_own = isinstance(source, HubSource) and source.secret_name == volume.secret
+        is_own = isinstance(source, RemoteSource) and source.secret_name == volume.secret
         if volume.secret and not is_own and self.is_deleted(SECRETS, volume.secret, namespace):
             return Obstacle.SECRET_DELETED, f"the volume's Secret {volume.secret} does not exist"
         return self._of_delivery(name, status)

@@ -132,9 +132,10 @@ def _describe(progress: AttemptProgress, outlook: str | None, delay: str | None)
 
 
 def _origins(progress: AttemptProgress) -> str:
-    local = max((progress.size_bytes or 0) - progress.hub_bytes - progress.peer_bytes, 0)
+    local = max((progress.size_bytes or 0) - progress.origin_bytes - progress.peer_bytes, 0)
     return (
-        f"{format_size(progress.hub_bytes)} from the hub, {format_size(progress.peer_bytes)} from "
+        f"{format_size(progress.origin_bytes)} from the hub, "
+        f"{format_size(progress.peer_bytes)} from "
         f"peers, {format_size(local)} from this node"
     )
 

@@ -1,1 +1,1 @@
-"""S3 buckets and Azure containers: one hub, with a client for the API of each."""
+"""S3 buckets and Azure containers: one `SourceClient`, with a class for the API of each."""

@@ -9,7 +9,7 @@ from typing import Final
 from urllib.parse import quote, unquote, urlencode
 from xml.etree import ElementTree
 
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.buckets import Folder
 from gpustack_delivery.api_types.sources.containers import sas_query
 from gpustack_delivery.causes import Cause
@@ -19,8 +19,8 @@ from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import Bearer
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.sources.api import invalid, refusal_of, unavailable, with_reason
 from gpustack_delivery.sources.buckets.folder import BucketFolder, BucketSigner, StoredObject
-from gpustack_delivery.sources.hub_api import invalid, refusal_of, unavailable, with_reason
 
 # Without this header Azure takes no Entra token. Versions before 2021-12-02 cannot read the cold
 # tier, and those before 2021-02-12 cannot list every name.
@@ -67,7 +67,7 @@ class AzureSigner(BucketSigner):
 class AzureFolder(BucketFolder):
     """A client for the blobs below one prefix of a container."""
 
-    kind = HubKind.AZURE_BLOB
+    kind = SourceKind.AZURE_BLOB
     missing_code = "BlobNotFound"
 
     def __init__(

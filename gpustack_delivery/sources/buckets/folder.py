@@ -19,7 +19,7 @@ from gpustack_delivery.api_types.patterns import (
     check_walked,
     pattern_for,
 )
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.buckets import Folder
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.refusals import (
@@ -29,7 +29,7 @@ from gpustack_delivery.decisions.refusals import (
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.ports import Signer
-from gpustack_delivery.sources.hub_api import (
+from gpustack_delivery.sources.api import (
     call,
     invalid,
     read_first_byte,
@@ -73,7 +73,7 @@ class BucketFolder(ABC):
         missing_code: the API's error code for an object that does not exist.
     """
 
-    kind: ClassVar[HubKind]
+    kind: ClassVar[SourceKind]
     missing_code: ClassVar[str]
 
     def __init__(self, http: Http, bucket_url: str, folder: Folder, signer: Signer) -> None:

@@ -18,7 +18,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import ReadOnlyCredentials
 
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.buckets import HOST_LABELS, REGION, Folder
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
@@ -35,13 +35,13 @@ from gpustack_delivery.net.http import CredentialError, Http, HttpResponse
 from gpustack_delivery.net.redirects import is_login_page
 from gpustack_delivery.net.signing import Bearer, header_value
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.sources.buckets.folder import BucketFolder, BucketSigner, StoredObject
-from gpustack_delivery.sources.hub_api import (
+from gpustack_delivery.sources.api import (
     no_proof,
     refusal_of,
     unavailable,
     with_reason,
 )
+from gpustack_delivery.sources.buckets.folder import BucketFolder, BucketSigner, StoredObject
 
 # At the debug level, botocore logs each session token and signature.
 logging.getLogger("botocore").setLevel(logging.WARNING)
@@ -94,7 +94,7 @@ class SigV4(BucketSigner):
 class S3Folder(BucketFolder):
     """A client for the objects below one prefix of an S3 bucket."""
 
-    kind = HubKind.S3
+    kind = SourceKind.S3
     missing_code = "NoSuchKey"
     signer: SigV4
 

@@ -1,1 +1,1 @@
-"""Trees outside the cache: exports for clusters without a hub, and the folders of `pull`."""
+"""Trees outside the cache: exports for clusters without a source, and the folders of `pull`."""

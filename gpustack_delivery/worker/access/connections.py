@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from gpustack_delivery.api_types.node_store import HubAccess, ca_bundle_of
+from gpustack_delivery.api_types.node_store import SourceAccess, ca_bundle_of
 from gpustack_delivery.api_types.resources import CONFIG_MAPS
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.decisions.artifacts.connection_changes import fingerprint, proxy_variables
-from gpustack_delivery.decisions.node.configuration import hub_access
+from gpustack_delivery.decisions.node.configuration import source_access
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import get_or_none
-from gpustack_delivery.sources.hub_api import named_endpoint
+from gpustack_delivery.sources.api import named_endpoint
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.identity import own_uid
 
@@ -37,10 +37,10 @@ class Connections(Reconciler):
         self._salt = None if "@" in "".join(self._variables) else ""  # None until it is read
         self._settings.subscribe(lambda: self._controller.enqueue(_KEY))
 
-    def of(self, source: HubSource) -> str | None:
+    def of(self, source: RemoteSource) -> str | None:
         """Return the fingerprint of a source's connection; None until all of it has been read."""
         values = self._settings.values()
-        access = hub_access(values)
+        access = source_access(values)
         name, ca_pem = self.ca_bundle
         if name != access.ca_bundle_config_map or self._salt is None:
             return None
@@ -53,7 +53,7 @@ class Connections(Reconciler):
         if self._salt is None:
             self._salt = own_uid(self._kube)
             self._on_change()
-        name = hub_access(self._settings.values()).ca_bundle_config_map
+        name = source_access(self._settings.values()).ca_bundle_config_map
         config_map = None
         if name:
             config_map = get_or_none(self._kube, CONFIG_MAPS, name, self._settings.namespace)
@@ -64,17 +64,17 @@ class Connections(Reconciler):
         return _POLL_SECONDS if name else None
 
 
-def server_of(source: HubSource) -> tuple[HubKind, str]:
+def server_of(source: RemoteSource) -> tuple[SourceKind, str]:
     """Return a source's kind, and the name of its server if that kind can have several."""
-    return source.hub, "" if source.hub.record.is_model_hub else source.repository.partition("/")[0]
+    return source.kind, "" if source.kind.is_model_hub else source.repository.partition("/")[0]
 
 
-def _endpoint(access: HubAccess, source: HubSource) -> str:
+def _endpoint(access: SourceAccess, source: RemoteSource) -> str:
     """Return a source's own entry of its endpoint Setting, so that others can change freely."""
-    endpoint = access.endpoint(source.hub)
-    if source.hub.record.is_model_hub:
+    endpoint = access.endpoint(source.kind)
+    if source.kind.is_model_hub:
         return endpoint or "none"
     try:
-        return str(named_endpoint(source.hub, endpoint, server_of(source)[1]))
+        return str(named_endpoint(source.kind, endpoint, server_of(source)[1]))
     except SourceError:
         return "none"

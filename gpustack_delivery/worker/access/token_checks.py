@@ -9,9 +9,9 @@ from math import inf
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.errors import SourceError
-from gpustack_delivery.ports import Clock, Hub
+from gpustack_delivery.ports import Clock, SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.worker.access.connections import server_of
 
@@ -41,12 +41,18 @@ class TokenChecks:
         self._verdicts: dict[tuple[str, ...], _Verdict] = {}
 
     def is_rejected(
-        self, hub: Hub, artifact: ModelArtifact, token: Token, version: str, *, doubted: bool
+        self,
+        client: SourceClient,
+        artifact: ModelArtifact,
+        token: Token,
+        version: str,
+        *,
+        doubted: bool,
     ) -> bool:
         """Return whether the source is known to reject the token in an artifact's Secret.
 
         Args:
-            hub: the client of the artifact's source.
+            client: the client of the artifact's source.
             artifact: an artifact with a Secret.
             token: the Secret's token.
             version: the Secret's resourceVersion.
@@ -65,7 +71,7 @@ class TokenChecks:
                 with suppress(
                     SourceError
                 ):  # the artifact's own request reports the source's errors
-                    verdict.accepted = hub.accepts(token)
+                    verdict.accepted = client.accepts(token)
             return verdict.accepted is False
 
     def forget(self, artifact: ModelArtifact) -> None:
@@ -81,6 +87,6 @@ class TokenChecks:
 
 def _key(artifact: ModelArtifact) -> tuple[str, ...]:
     source = artifact.spec.source
-    if not isinstance(source, HubSource):
+    if not isinstance(source, RemoteSource):
         return ()
     return artifact.metadata.namespace, source.secret_name, *server_of(source)

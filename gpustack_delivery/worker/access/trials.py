@@ -1,4 +1,4 @@
-"""Tries a changed connection for thousands of artifacts, without exhausting a hub's rate limit.
+"""Tries a changed connection for thousands of artifacts, without exhausting a source's rate limit.
 
 `decisions.artifacts.connection_changes` says what a trial is. Trials are spread over a few minutes,
 artifacts that ask the same question share one, and part of a rate limit is left for other work.
@@ -14,11 +14,11 @@ from math import inf
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ArtifactStatus, ModelArtifact
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.artifacts import connection_changes as changes
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure, without_foreign_refusal
-from gpustack_delivery.decisions.artifacts.resolution import hub_step
+from gpustack_delivery.decisions.artifacts.resolution import source_step
 from gpustack_delivery.decisions.artifacts.retry_delays import UNAVAILABLE_SECONDS
 from gpustack_delivery.decisions.settings import (
     REVALIDATE_INTERVAL,
@@ -95,7 +95,7 @@ class Trials:
         artifacts = len(self._context.informers.artifacts.items())
         self._round = _Round(self._clock.monotonic(), artifacts)
 
-    def advance(self, artifact: ModelArtifact, source: HubSource, change: str) -> TrialResult:
+    def advance(self, artifact: ModelArtifact, source: RemoteSource, change: str) -> TrialResult:
         """Try an artifact's connection if its turn has come; `change` names what has changed."""
         this_round = self._round
         status = artifact.status
@@ -133,7 +133,7 @@ class Trials:
         return TrialResult(status, max(answer.valid_until - self._clock.monotonic(), 0.0))
 
     def _ask(
-        self, this_round: _Round, artifact: ModelArtifact, source: HubSource, login: Hashable
+        self, this_round: _Round, artifact: ModelArtifact, source: RemoteSource, login: Hashable
     ) -> _Answer | None:
         """Ask the source; return None if a rate limit or another change leaves the trial open."""
         server = server_of(source)
@@ -145,7 +145,7 @@ class Trials:
         with leaving_a_reserve() if server in this_round.admitted else nullcontext():
             outcome = self._sources.run(
                 artifact,
-                hub_step(artifact.spec, artifact.status).action,
+                source_step(artifact.spec, artifact.status).action,
                 renewed=False,
                 check=None,
                 interval_seconds=REVALIDATE_INTERVAL.value(self._context.settings.values()),
@@ -160,10 +160,10 @@ class Trials:
         if failure and failure.cause is Cause.RATE_LIMIT:
             this_round.paused_until[login] = now + (failure.pause_seconds or UNAVAILABLE_SECONDS)
             if server not in this_round.admitted:
-                self._context.observer.hub_queried(failure.reason)
+                self._context.observer.source_queried(failure.reason)
             return None
         this_round.admitted.add(server)
-        self._context.observer.hub_queried(failure.reason if failure else "Answered")
+        self._context.observer.source_queried(failure.reason if failure else "Answered")
         with self._lock:
             if failure is None or failure.answered or failure.cause is Cause.SERVER_ERROR:
                 this_round.unanswered.pop(server, None)

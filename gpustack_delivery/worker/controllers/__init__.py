@@ -20,11 +20,11 @@ from gpustack_delivery.worker.informers import Informers
 from gpustack_delivery.worker.settings import Settings
 
 
-class HubObserver(Observer, Protocol):
-    """An observer that also counts hub queries."""
+class SourceObserver(Observer, Protocol):
+    """An observer that also counts source queries."""
 
-    def hub_queried(self, result: str) -> None:
-        """Count a hub query: `Answered`, or the reason why it failed."""
+    def source_queried(self, result: str) -> None:
+        """Count a source query: `Answered`, or the reason why it failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class ControllerContext:
 
     kube: Kube
     clock: Clock
-    observer: HubObserver
+    observer: SourceObserver
     informers: Informers
     settings: Settings
     events: EventRecorder

@@ -23,7 +23,7 @@ from gpustack_delivery.api_types.consumers import (
 )
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import PODS, Json
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.pods.consuming import (
     MountedArtifact,
     PodOwner,
@@ -209,7 +209,7 @@ class Consumers:
                 return None
             by_engine = plan.is_deployment and not by_node
             source = artifact.spec.source
-            if not (by_engine and isinstance(source, HubSource) and source.hub.record.is_model_hub):
+            if not (by_engine and isinstance(source, RemoteSource) and source.kind.is_model_hub):
                 found.append(MountedArtifact(each.name, each.mount_path, artifact))
         return found
 

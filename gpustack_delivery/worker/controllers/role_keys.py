@@ -47,10 +47,10 @@ from gpustack_delivery.kube.events import WARNING
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.sources.hub_timeouts import HubTimeouts
+from gpustack_delivery.sources.timeouts import SourceTimeouts
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
-from gpustack_delivery.worker.hubs import Hubs
 from gpustack_delivery.worker.informers import SecretFacts
+from gpustack_delivery.worker.source_clients import SourceClients
 from gpustack_delivery.worker.token_services import LIFETIME_SECONDS
 
 # The least time between two renewals of one Secret. After a failure the pause starts at one second
@@ -79,11 +79,13 @@ class RoleKeys(Reconciler):
         username: the worker's own username, to which tenants bind their Roles.
     """
 
-    def __init__(self, context: ControllerContext, hubs: Hubs, *, username: str) -> None:
+    def __init__(
+        self, context: ControllerContext, clients: SourceClients, *, username: str
+    ) -> None:
         super().__init__(context, "role-keys", threads=4)
         self._username = username
-        self._hubs = hubs
-        self._timeouts = HubTimeouts(self._clock)
+        self._clients = clients
+        self._timeouts = SourceTimeouts(self._clock)
         self._renewals: dict[Key, Renewal] = {}
         self._issued: dict[Key, tuple[bytes, RoleRequest]] = {}  # with a hash of the last keys
         self._informers.secrets.subscribe(self._secret_changed)
@@ -207,7 +209,7 @@ class RoleKeys(Reconciler):
             answered = fault.answered
             message = with_remedy(fault.with_host(), fault.cause, OF_ARTIFACT)
         message = f"the Secret {name} cannot be given keys: {message}"
-        return StepFailure(reason, message, from_hub=False, answered=answered)
+        return StepFailure(reason, message, from_source=False, answered=answered)
 
     def _bound_roles(self, namespace: str) -> Iterator[Json]:
         """Yield the Roles and ClusterRoles that a namespace's RoleBindings give to the worker."""
@@ -233,7 +235,7 @@ class RoleKeys(Reconciler):
     def _fill(self, key: Key, secret: RoleSecret) -> None:
         namespace, name = key
         request = secret.request
-        with self._hubs.token_service(request) as service:
+        with self._clients.token_service(request) as service:
             wanted = {
                 "apiVersion": "authentication.k8s.io/v1",
                 "kind": "TokenRequest",
@@ -246,7 +248,7 @@ class RoleKeys(Reconciler):
             issued = self._kube.create(SERVICE_ACCOUNTS, wanted, namespace, subresource="token")
             token = Token(issued["status"]["token"])
             session = f"{namespace}.{request.service_account}"
-            with self._timeouts.hub_call():
+            with self._timeouts.source_call():
                 keys, expires_at = service.exchange(token, session, self._clock.now())
         now = self._clock.now()
         renew_at = now + min(expires_at - now, LIFETIME_SECONDS) / 2

@@ -14,7 +14,7 @@ from typing import Any, Final
 from gpustack_delivery.api_types.artifact import read_signers, signer_name
 from gpustack_delivery.api_types.conditions import find, read_conditions
 from gpustack_delivery.api_types.resources import Json
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
@@ -165,10 +165,10 @@ def _signed_by(status: Mapping[str, Any]) -> str:
 
 
 def _source(source: Mapping[str, Any]) -> str:
-    for kind in HubKind:
+    for kind in SourceKind:
         fields = source.get(kind.value)
         if isinstance(fields, dict):
-            return f"{kind}:{HubSource.from_wire(kind, fields).repository}"
+            return f"{kind}:{RemoteSource.from_wire(kind, fields).repository}"
     for member, key in (("persistentVolumeClaim", "claimName"), ("image", "reference")):
         fields = source.get(member)
         if isinstance(fields, dict):

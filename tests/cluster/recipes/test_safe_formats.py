@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS
 from tests import servers
 from tests.cluster.cluster import Cluster, resolved
@@ -80,12 +80,12 @@ def test_no_spec_that_could_select_other_files_is_admitted(
         assert "end each pattern" in answer(HUB, allowPatterns=["*.json", pattern]), pattern
     for nothing in ([], None):
         assert "set allowPatterns" in answer(HUB, allowPatterns=nothing, ignorePatterns=["*.bin"])
-    for kind in HubKind:
+    for kind in SourceKind:
         source = {kind.value: SOURCES[kind.value]}
         assert "set allowPatterns" in answer(source), kind
         assert answer(source, allowPatterns=PATTERNS) == "", kind
         pinned = answer(source, allowPatterns=PATTERNS, expectedDigest=DIGEST)
-        assert "name a commit" in pinned if kind.record.is_model_hub else pinned == "", kind
+        assert "name a commit" in pinned if kind.is_model_hub else pinned == "", kind
     for whole in (
         {"persistentVolumeClaim": {"claimName": "weights"}},
         {"image": {"reference": f"registry.example/weights@{DIGEST}"}},

@@ -23,7 +23,7 @@ from gpustack_delivery.api_types.resources import (
     Json,
     Resource,
 )
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.wire import Wire
 from tests.unit import emulated_kube
 
@@ -173,7 +173,7 @@ def test_each_type_has_the_fields_of_its_crd(plural: str, part: str, record: typ
 
 def test_each_source_has_the_fields_of_its_crd() -> None:
     wire = sample("spec", schema("modelartifacts")["properties"]["spec"])
-    assert set(wire["source"]) >= set(HubKind)
+    assert set(wire["source"]) >= set(SourceKind)
     for name, member in wire["source"].items():
         assert mismatches(artifact.ArtifactSpec, "spec", wire | {"source": {name: member}}) == []
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from gpustack_delivery.api_types import artifact, node_store, prefetch, stores
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 
 DIGEST = "sha256:" + "a" * 64
 
@@ -57,9 +57,9 @@ def test_unknown_source_reads_as_none() -> None:
 
 def test_each_hub_has_its_own_default_revision() -> None:
     for hub, branch in (("huggingFace", "main"), ("modelScope", "master")):
-        assert HubKind(hub).default_revision == branch
+        assert SourceKind(hub).default_revision == branch
         source = artifact.read_source({hub: {"repository": "org/model"}})
-        assert isinstance(source, HubSource)
+        assert isinstance(source, RemoteSource)
         assert source.revision == branch
 
 
@@ -87,7 +87,7 @@ def test_zero_used_bytes_differs_from_unmeasured() -> None:
 
 def test_unread_kubelet_thresholds_differ_from_empty_ones() -> None:
     base = node_store.NodeStoreSpec(
-        node_store.Watermarks(80, 70), node_store.DownloadLimits(8), node_store.HubAccess("h")
+        node_store.Watermarks(80, 70), node_store.DownloadLimits(8), node_store.SourceAccess("h")
     )
     assert "kubelet" not in base.to_wire()
     read = node_store.NodeStoreSpec.from_wire(base.to_wire() | {"kubelet": {}})

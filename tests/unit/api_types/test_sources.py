@@ -8,10 +8,10 @@ from collections.abc import Mapping
 
 import pytest
 
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.api_types.sources.purposes import SEND_TO, check_purpose
 from gpustack_delivery.decisions.admission import default_revision, validate_artifact
-from gpustack_delivery.decisions.setting_parsers import hub_parser
+from gpustack_delivery.decisions.setting_parsers import endpoints_parser
 from gpustack_delivery.errors import RefusedError
 from gpustack_delivery.redaction import Token, redact
 
@@ -35,7 +35,7 @@ def test_a_valid_source_is_admitted_unchanged(
     spec = {"source": {kind: member}, "ignorePatterns": ["*.md"]}
     assert default_revision(spec) == []
     assert validate_artifact(spec, image_volumes=False) == ()
-    source = HubSource.from_wire(HubKind(kind), member)
+    source = RemoteSource.from_wire(SourceKind(kind), member)
     assert source.repository == repository
     assert source.revision == revision
     assert source.model_name == name
@@ -62,7 +62,9 @@ def test_the_s3_endpoints_setting_is_normalized() -> None:
     """Entries may be on separate lines, and one without a name is named after its host."""
     text = "a=https://S3.example/  region=eu\n http://minio:9000,\n"
     normal = "a=https://s3.example region=eu, minio:9000=http://minio:9000"
-    assert hub_parser(HubKind.S3)(text) == normal == hub_parser(HubKind.S3)(normal)
+    assert (
+        endpoints_parser(SourceKind.S3)(text) == normal == endpoints_parser(SourceKind.S3)(normal)
+    )
 
 
 @pytest.mark.parametrize(
@@ -78,7 +80,7 @@ def test_the_s3_endpoints_setting_is_normalized() -> None:
 )
 def test_an_invalid_setting_is_explained_but_not_quoted(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=re.escape(why)) as caught:
-        hub_parser(HubKind.S3)(text)
+        endpoints_parser(SourceKind.S3)(text)
     assert "secret" not in str(caught.value)
 
 
@@ -115,13 +117,13 @@ def user(name: str) -> dict[str, str]:
 def test_a_secret_gives_only_the_credential_for_its_source(
     kind: str, repository: str, secret: Mapping[str, str], parts: list[str] | None
 ) -> None:
-    token = HubSource(HubKind(kind), repository).credential(secret)
+    token = RemoteSource(SourceKind(kind), repository).credential(secret)
     assert (token and [part.reveal() for part in token.parts()]) == parts
 
 
 def test_each_part_of_a_credential_and_its_signature_are_redacted() -> None:
     secret = {"AWS_ACCESS_KEY_ID": "canary-id", "AWS_SECRET_ACCESS_KEY": "canary-key"}
-    token = HubSource(HubKind.S3, "").credential(secret)
+    token = RemoteSource(SourceKind.S3, "").credential(secret)
     assert "canary" not in redact(f"{token} canary-key, canary-id, Signature=canary1")
 
 
@@ -130,7 +132,7 @@ def test_each_part_of_a_credential_and_its_signature_are_redacted() -> None:
 )
 def test_a_token_is_stripped_of_a_pasted_prefix(text: str) -> None:
     """`HF_TOKEN=` or `Bearer`, as pasted from an env file or a header, is removed from a token."""
-    token = HubSource(HubKind.HUGGING_FACE, "a/b").credential({"token": text})
+    token = RemoteSource(SourceKind.HUGGING_FACE, "a/b").credential({"token": text})
     assert token is not None
     assert token.reveal() == "hf_a"
 
@@ -141,7 +143,7 @@ def test_a_secret_whose_annotation_does_not_name_the_hub_is_refused(send_to: str
 
     Without that annotation, it is sent.
     """
-    source = HubSource(HubKind.HUGGING_FACE, "org/name")
+    source = RemoteSource(SourceKind.HUGGING_FACE, "org/name")
     check_purpose({"metadata": {"name": "s"}}, source, Token("t"), lambda: "")
     secret = {"metadata": {"name": "s", "annotations": {SEND_TO: send_to}}}
     with pytest.raises(RefusedError, match="was not sent"):

@@ -271,7 +271,7 @@ def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     monkeypatch.setattr(registrar, "DRIVER_SECONDS", 0.1)
     monkeypatch.setattr(operator, "_START_ATTEMPTS", 0)
-    monkeypatch.setattr(revisions, "open_hub", FakeHub().open)
+    monkeypatch.setattr(revisions, "open_source_client", FakeHub().open)
     monkeypatch.setenv("HF_HUB_DISABLE_IMPLICIT_TOKEN", "1")
     for name in ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"):
         monkeypatch.delenv(name, raising=False)

@@ -12,8 +12,8 @@ import pytest
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.node_store import (
     DownloadLimits,
-    HubAccess,
     NodeStoreSpec,
+    SourceAccess,
     Watermarks,
 )
 from gpustack_delivery.cli import gc as gc_command
@@ -220,7 +220,7 @@ def test_a_shared_filesystem_is_recognized_by_its_device(tmp_path: Path) -> None
 
     The device comes from the mount table, because st_dev differs between btrfs subvolumes.
     """
-    hub = HubAccess("https://hub.example")
+    hub = SourceAccess("https://hub.example")
     spec = NodeStoreSpec(Watermarks(90, 80), DownloadLimits(8), hub)
     disk = FakeDisk()
     cache = Path("/dev/shm")  # its st_dev differs from that of tmp_path

@@ -15,7 +15,7 @@ import yaml
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.patterns import Patterns
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.cli import revisions
 from gpustack_delivery.httpd.certificates import Authority
 from gpustack_delivery.redaction import Token
@@ -38,7 +38,7 @@ def home(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFacto
 def hub(monkeypatch: pytest.MonkeyPatch) -> FakeHub:
     """Make the command use a fake hub, and return that hub."""
     hub = FakeHub()
-    monkeypatch.setattr(revisions, "open_hub", hub.open)
+    monkeypatch.setattr(revisions, "open_source_client", hub.open)
     return hub
 
 
@@ -181,7 +181,7 @@ def test_the_hub_flag_selects_the_endpoint_branch_and_token(
     monkeypatch.setenv("MODELSCOPE_API_TOKEN", "ms_secret")
     assert run(["org/model", "--hub", "modelscope", "--endpoint", "http://mirror"]) == 0
     kind, access, _ = hub.opened[0]
-    assert kind == HubKind.MODEL_SCOPE
+    assert kind == SourceKind.MODEL_SCOPE
     assert access.model_scope_endpoint == "http://mirror"
     assert hub.calls[0] == "resolve org/model@master"
     assert hub.tokens == [Token("ms_secret")] * 2
@@ -194,7 +194,7 @@ def test_the_hub_flag_prefers_a_repository_to_a_folder(
     monkeypatch.chdir(tmp_path)
     (tmp_path / "org" / "model").mkdir(parents=True)
     assert run(["org/model", "--hub", "huggingface"]) == 0
-    assert hub.opened[0][0] is HubKind.HUGGING_FACE
+    assert hub.opened[0][0] is SourceKind.HUGGING_FACE
 
 
 @pytest.mark.parametrize(

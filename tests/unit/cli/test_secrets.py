@@ -119,7 +119,7 @@ def test_a_credential_in_a_flag_is_not_printed(
 ) -> None:
     """The flag is rejected before any request."""
     hub = FakeHub()
-    monkeypatch.setattr(revisions, "open_hub", hub.open)
+    monkeypatch.setattr(revisions, "open_source_client", hub.open)
     assert_fails_without_leak(capfd, "manifest", "org/model", *flags)
     assert not hub.opened
 

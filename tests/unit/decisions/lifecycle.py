@@ -36,10 +36,10 @@ LISTING = ResolvedRevision(COMMIT, DIGEST, 10, 999)
 DENIED = StepFailure(ResolutionReason.ACCESS_DENIED, "HTTP 403")
 DOWN = StepFailure(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
 NO_SECRET = StepFailure(
-    ResolutionReason.SECRET_NOT_FOUND, "the Secret hf does not exist", from_hub=False
+    ResolutionReason.SECRET_NOT_FOUND, "the Secret hf does not exist", from_source=False
 )
 UNREADABLE = StepFailure(
-    ResolutionReason.SOURCE_UNAVAILABLE, "the Secret cannot be read", from_hub=False
+    ResolutionReason.SOURCE_UNAVAILABLE, "the Secret cannot be read", from_source=False
 )
 HUB = {"huggingFace": {"repository": "a/b", "revision": "main"}}
 CLAIM = {"persistentVolumeClaim": {"claimName": "w"}}

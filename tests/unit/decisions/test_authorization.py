@@ -8,6 +8,7 @@ from pathlib import PurePosixPath
 import pytest
 
 from gpustack_delivery.api_types.artifact import (
+    ArtifactSource,
     ArtifactSpec,
     ArtifactStatus,
     ClaimSource,
@@ -15,12 +16,11 @@ from gpustack_delivery.api_types.artifact import (
     ImageSource,
     ModelArtifact,
     Resolved,
-    Source,
 )
 from gpustack_delivery.api_types.conditions import Condition
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.patterns import Patterns
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.decisions.authorization import (
     AccessType,
     KubeletDirectory,
@@ -35,7 +35,7 @@ from gpustack_delivery.errors import MalformedError, RefusedError
 DIGEST = "sha256:" + "ab" * 32
 TARGET = "/var/lib/kubelet/pods/u1/volumes/kubernetes.io~csi/v/mount"
 KUBELET = KubeletDirectory(PurePosixPath("/var/lib/kubelet"), PurePosixPath("/var/lib/kubelet"))
-HUB = HubSource(HubKind.HUGGING_FACE, "org/name", "main")
+HUB = RemoteSource(SourceKind.HUGGING_FACE, "org/name", "main")
 
 REQUEST = MountRequest(
     volume_id="csi-1",
@@ -53,7 +53,7 @@ REQUEST = MountRequest(
 def artifact(
     *,
     uid: str = "uid-1",
-    source: Source | None = HUB,
+    source: ArtifactSource | None = HUB,
     digest: str = DIGEST,
     status: str = "True",
     resolved: bool = True,

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.kept_settings import (
     PROTECTIONS,
@@ -117,11 +117,11 @@ def test_a_protection_that_a_seed_switches_on_again_is_reported():
 @pytest.mark.parametrize(
     ("mistyped", "blocked"),
     [
-        ({ENDPOINT: "mirror.example"}, {HubKind.HUGGING_FACE}),
-        ({settings.S3_ENDPOINTS.name: "="}, {HubKind.S3}),
-        ({CA: "not a name"}, set(HubKind)),
-        ({PROXY: "proxy.example"}, set(HubKind)),
-        (PROXIED | {NO_PROXY: "\0"}, set(HubKind)),
+        ({ENDPOINT: "mirror.example"}, {SourceKind.HUGGING_FACE}),
+        ({settings.S3_ENDPOINTS.name: "="}, {SourceKind.S3}),
+        ({CA: "not a name"}, set(SourceKind)),
+        ({PROXY: "proxy.example"}, set(SourceKind)),
+        (PROXIED | {NO_PROXY: "\0"}, set(SourceKind)),
         ({NO_PROXY: "\0"}, set()),
         ({HIGH: "x"}, set()),
     ],

@@ -131,4 +131,4 @@ def test_source_clients_leave_denials_to_the_shared_classifier():
         for path in sorted((ROOT / "gpustack_delivery" / folder).rglob("*.py"))
         for _ in re.findall(r"SourceError\(\s*ResolutionReason.ACCESS_DENIED", path.read_text())
     ]
-    assert made == ["hub_api.py", "huggingface_entries.py", "token_services.py"]
+    assert made == ["api.py", "huggingface_entries.py", "token_services.py"]

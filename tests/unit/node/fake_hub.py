@@ -11,7 +11,7 @@ from typing import Any
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.api_types.patterns import FileSelection
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.download.limits import TransferAbortedError
 from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.errors import AttemptError, SourceError
@@ -45,7 +45,7 @@ class FakeHub:
         self.open_requests: list[FakeOrigin] = []
         self.closed = 0
 
-    def hub(self, kind: HubKind) -> FakeHub:
+    def client(self, kind: SourceKind) -> FakeHub:
         """Return this fake hub for every kind of source."""
         return self
 
@@ -177,8 +177,8 @@ class _Download:
                 self._origin.hub.open_requests.remove(self._origin)
 
 
-class FakeHubClient:
-    """A `HubClient` that forwards to the fake hub, so a test may patch the hub at any time."""
+class FakeSourceConnection:
+    """A `SourceConnection` that forwards to the fake hub, which a test may patch at any time."""
 
     def __init__(self, hub: FakeHub) -> None:
         self._hub = hub

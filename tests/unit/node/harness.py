@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 
 from emulator.folders import remove_folder
-from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.node_store import SourceAccess
 from gpustack_delivery.api_types.resources import (
     CONFIG_MAPS,
     EVENTS,
@@ -25,13 +25,13 @@ from gpustack_delivery.api_types.resources import (
 from gpustack_delivery.csi_wire import csi_pb2
 from gpustack_delivery.node.collector import CollectionResult
 from gpustack_delivery.node.configuration import NOT_CONFIGURED
-from gpustack_delivery.node.hub_clients import HubClientFactory
 from gpustack_delivery.node.plugin import Plugin, PluginOptions
+from gpustack_delivery.node.source_connections import SourceConnector
 from gpustack_delivery.ports import Clock
 from spec_tests.waiting import eventually
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import FakeDisk, FakeMounts, ManualClock
-from tests.unit.node.fake_hub import FakeHub, FakeHubClient, manifest_of
+from tests.unit.node.fake_hub import FakeHub, FakeSourceConnection, manifest_of
 
 NAMESPACE = "gpustack-system"
 NODE = "node-a"
@@ -73,19 +73,21 @@ class NodeHarness:
         assert self._plugin is not None
         return self._plugin
 
-    def _hub_client_factory(self, clock: Clock) -> Callable[[HubAccess, str], FakeHubClient]:
-        def connect(access: HubAccess, bundle: str) -> FakeHubClient:
+    def _source_connector(
+        self, clock: Clock
+    ) -> Callable[[SourceAccess, str], FakeSourceConnection]:
+        def connect(access: SourceAccess, bundle: str) -> FakeSourceConnection:
             if self.connect_fault is not None:
                 raise self.connect_fault
             self.bundles.append(bundle)
-            return FakeHubClient(self.hub)
+            return FakeSourceConnection(self.hub)
 
         return connect
 
     def start(self, *, wait: bool = True, fake_hub: bool = True, **changes: Any) -> None:
         """Start a plugin with `changes` to its options, and wait until it is ready."""
         options = PluginOptions(NODE, self.kubelet, self.cache, self.socket, 0, NAMESPACE)
-        connect = self._hub_client_factory if fake_hub else HubClientFactory
+        connect = self._source_connector if fake_hub else SourceConnector
         self._plugin = Plugin(
             replace(options, **changes),
             clock=self.clock,

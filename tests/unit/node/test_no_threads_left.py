@@ -16,7 +16,7 @@ import pytest
 from emulator.clock import ManualClock
 from gpustack_delivery.errors import AttemptError, ConfigurationError, FailureReason, HostError
 from gpustack_delivery.node.csi.socket_server import WORKERS, SocketServer
-from gpustack_delivery.sources.hub_timeouts import HubTimeouts
+from gpustack_delivery.sources.timeouts import SourceTimeouts
 from spec_tests.waiting import eventually
 from tests.unit.download.harness import SEGMENT, EngineHarness, entry, files_of, pattern
 from tests.unit.node.harness import NodeHarness
@@ -103,13 +103,13 @@ def test_a_mount_reports_that_no_download_can_start(node: NodeHarness, limit: Th
 
 
 def test_a_listing_does_not_start_without_its_timeout_thread(limit: ThreadLimit) -> None:
-    """If its timer thread cannot start, `hub_call` raises before any request. Later calls work."""
-    timeouts = HubTimeouts(ManualClock())
+    """Without its timer thread, `source_call` raises before any request. Later calls work."""
+    timeouts = SourceTimeouts(ManualClock())
     limit.allow(0)
-    with pytest.raises(HostError, match=MESSAGE), timeouts.hub_call():
+    with pytest.raises(HostError, match=MESSAGE), timeouts.source_call():
         pytest.fail("it began")
     limit.lift()
-    with timeouts.hub_call() as open_request:
+    with timeouts.source_call() as open_request:
         timeouts.end()
         eventually(lambda: open_request.aborted, "the end of all calls")
 

@@ -66,7 +66,7 @@ def downloading(node):
 
 def restarting(node):
     downloading(node)
-    node.plugin._attempts.note_hub_change()
+    node.plugin._attempts.note_access_change()
 
 
 def queued(node):

@@ -11,7 +11,7 @@ import responses
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.listing import proving_file
@@ -25,7 +25,7 @@ TOKEN = Token("hf_canary")
 SIZES = {".gitattributes": 9, "README.md": 70_000, "q4/model.gguf": 10**9, "q8/model.gguf": 10**10}
 FILES = [ManifestEntry(path, size, "sha256:" + "b" * 64) for path, size in SIZES.items()]
 WEIGHTS = FILES[2]
-CHECKS: dict[str, Callable[[Hub], None]] = {
+CHECKS: dict[str, Callable[[SourceClient], None]] = {
     "resolution": lambda hub: hub.prove(NAME, COMMIT, FILES, TOKEN),
     "revalidation": lambda hub: hub.probe(NAME, COMMIT, TOKEN, Patterns(("q4/", "*.md"))),
 }
@@ -33,7 +33,7 @@ every_check = pytest.mark.parametrize("check", CHECKS.values(), ids=CHECKS)
 
 
 @pytest.fixture(params=["gated", "private", "ModelScope"])
-def hub(request: pytest.FixtureRequest, http: Http, web: responses.RequestsMock) -> Hub:
+def hub(request: pytest.FixtureRequest, http: Http, web: responses.RequestsMock) -> SourceClient:
     """Return a client of a mocked mirror that lists a restricted repository to everybody."""
     web.assert_all_requests_are_fired = False
     if request.param == "ModelScope":
@@ -56,7 +56,10 @@ def answer(web: responses.RequestsMock, url: str, status: int, **headers: str) -
 @every_check
 @pytest.mark.parametrize("status", [206, 403])
 def test_a_successful_head_is_confirmed_with_a_get(
-    hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None], status: int
+    hub: SourceClient,
+    web: responses.RequestsMock,
+    check: Callable[[SourceClient], None],
+    status: int,
 ) -> None:
     """The access check also reads a byte, as a mirror may answer HEAD from its cache for anyone."""
     url = hub.file_url(NAME, COMMIT, WEIGHTS)
@@ -71,7 +74,7 @@ def test_a_successful_head_is_confirmed_with_a_get(
 
 @every_check
 def test_access_to_a_renamed_repository_is_checked_at_its_new_name(
-    hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None]
+    hub: SourceClient, web: responses.RequestsMock, check: Callable[[SourceClient], None]
 ) -> None:
     """The access check follows the redirect with the token, and reports the denial behind it."""
     renamed = hub.file_url("org/new", COMMIT, WEIGHTS)
@@ -83,7 +86,7 @@ def test_access_to_a_renamed_repository_is_checked_at_its_new_name(
 
 @every_check
 def test_a_redirect_to_the_upstream_neither_proves_nor_denies_access(
-    hub: Hub, web: responses.RequestsMock, check: Callable[[Hub], None]
+    hub: SourceClient, web: responses.RequestsMock, check: Callable[[SourceClient], None]
 ) -> None:
     """If a mirror redirects to another hub, which gets no token, a 401 there is an outage."""
     url = hub.file_url(NAME, COMMIT, WEIGHTS)

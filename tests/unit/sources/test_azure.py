@@ -12,14 +12,14 @@ import pytest
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.patterns import EVERYTHING, Omission
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.api_types.sources.containers import CREDENTIAL, SAS_KEY, sas_query
 from gpustack_delivery.api_types.sources.expiry import expiry_of
 from gpustack_delivery.api_types.sources.purposes import check_purpose
 from gpustack_delivery.api_types.wire import parse_time
 from gpustack_delivery.errors import RefusedError, SourceError
 from gpustack_delivery.net.http import Http, TransportError
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.sources.buckets.client import Buckets
 from tests.azurite import access_token
 from tests.unit.origin import HANG_UP, Handler, Origin, ReceivedRequest, ResponseWriter
 
@@ -32,7 +32,7 @@ FILE = ManifestEntry("weights", 5, f"sha256:{0:064}")
 @contextmanager
 def account(handler: Handler) -> Iterator[tuple[Buckets, Origin, Http]]:
     with Origin(handler) as server, closing(Http(environment={})) as http:
-        yield Buckets(f"acme={server.url}", http, HubKind.AZURE_BLOB), server, http
+        yield Buckets(f"acme={server.url}", http, SourceKind.AZURE_BLOB), server, http
 
 
 def blob(name: str, size: int = 5, properties: str = "", metadata: str = "") -> str:
@@ -206,7 +206,7 @@ def test_the_expiry_of_a_sas_is_known(end: str) -> None:
 def test_without_an_annotation_a_credential_goes_only_to_microsoft(
     token: str, url: str, *, is_sent: bool
 ) -> None:
-    source = HubSource(HubKind.AZURE_BLOB, FOLDER)
+    source = RemoteSource(SourceKind.AZURE_BLOB, FOLDER)
     credential = source.credential({"token": token})
     assert credential is not None
     with nullcontext() if is_sent else pytest.raises(RefusedError, match="was not sent"):

@@ -11,7 +11,7 @@ import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.patterns import Patterns
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.sources.folder_checks import doubts
 from gpustack_delivery.sources.folders import list_folder, read_folder
@@ -29,7 +29,7 @@ def write(folder: Path, files: Mapping[str, bytes]) -> None:
 
 def doubted(folder: Path) -> list[str]:
     """Return the warnings about a folder that was downloaded from Hugging Face."""
-    return doubts(folder, list_folder(folder, HubKind.HUGGING_FACE), HubKind.HUGGING_FACE)
+    return doubts(folder, list_folder(folder, SourceKind.HUGGING_FACE), SourceKind.HUGGING_FACE)
 
 
 @pytest.mark.parametrize(

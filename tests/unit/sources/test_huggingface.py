@@ -13,7 +13,7 @@ import responses
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.errors import ConfigurationError, ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.huggingface import HuggingFace
 from tests.unit.net.helpers import (
@@ -32,7 +32,7 @@ SHA256 = "b" * 64
 
 
 @pytest.fixture
-def hub(http: Http) -> Hub:
+def hub(http: Http) -> SourceClient:
     """Return a client of the mocked endpoint."""
     return HuggingFace(HUB + "/", http)
 
@@ -47,7 +47,7 @@ def large(path: str, oid: str = SHA256, size: int = 3) -> dict[str, Any]:
     return file(path, lfs={"oid": oid, "size": size, "pointerSize": 130})
 
 
-CALLS: dict[str, Callable[[Hub], object]] = {
+CALLS: dict[str, Callable[[SourceClient], object]] = {
     "resolve": lambda hub: hub.resolve("org/model", "main", TOKEN),
     "list_tree": lambda hub: hub.list_tree("org/model", COMMIT, TOKEN),
     "probe": lambda hub: hub.probe("org/model", COMMIT, TOKEN),
@@ -55,7 +55,7 @@ CALLS: dict[str, Callable[[Hub], object]] = {
 FIRST = {"resolve": f"{MODELS}/revision/main", "list_tree": TREE, "probe": TREE}
 
 
-def test_revision_becomes_a_commit(hub: Hub, web: responses.RequestsMock) -> None:
+def test_revision_becomes_a_commit(hub: SourceClient, web: responses.RequestsMock) -> None:
     web.get(f"{MODELS}/revision/refs%2Fpr%2F1", json={"sha": COMMIT, "id": "org/model"})
     assert hub.resolve("org/model", "refs/pr/1", TOKEN) == COMMIT
     assert web.calls[0].request.url == f"{MODELS}/revision/refs%2Fpr%2F1"
@@ -69,7 +69,7 @@ def test_revision_becomes_a_commit(hub: Hub, web: responses.RequestsMock) -> Non
     ids=range(10),
 )  # fmt: skip
 def test_response_without_a_commit_is_unavailable(
-    hub: Hub, web: responses.RequestsMock, body: bytes
+    hub: SourceClient, web: responses.RequestsMock, body: bytes
 ) -> None:
     web.get(f"{MODELS}/revision/main", body=body)
     assert reason_of(CALLS["resolve"], hub) is UNAVAILABLE
@@ -96,7 +96,7 @@ def test_response_without_a_commit_is_unavailable(
     ],
 )
 def test_every_operation_maps_an_error_response_to_the_same_reason(
-    hub: Hub,
+    hub: SourceClient,
     web: responses.RequestsMock,
     name: str,
     status: int,
@@ -114,7 +114,9 @@ def test_every_operation_maps_an_error_response_to_the_same_reason(
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, name: str) -> None:
+def test_broken_transport_is_unavailable(
+    hub: SourceClient, web: responses.RequestsMock, name: str
+) -> None:
     web.get(FIRST[name], body=requests.ConnectionError("innards of hub.example"))
     with pytest.raises(SourceError, match=r"^a connection failure$") as caught:
         CALLS[name](hub)
@@ -127,13 +129,17 @@ def test_broken_transport_is_unavailable(hub: Hub, web: responses.RequestsMock, 
      "<https://hub.example:8443/x>; rel=next", "<//elsewhere.example/x>; rel=next",
      "<ftp://hub.example/x>; rel=next", "<https://[hub/x>; rel=next", "rubbish"],
 )  # fmt: skip
-def test_next_page_elsewhere_is_refused(hub: Hub, web: responses.RequestsMock, link: str) -> None:
+def test_next_page_elsewhere_is_refused(
+    hub: SourceClient, web: responses.RequestsMock, link: str
+) -> None:
     web.get(TREE, json=[file("1")], headers={"Link": link})
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
     assert len(web.calls) == 1
 
 
-def test_a_redirected_page_cannot_obtain_the_token(hub: Hub, web: responses.RequestsMock) -> None:
+def test_a_redirected_page_cannot_obtain_the_token(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     """A relative next link on another host is not followed."""
     web.get(TREE, status=302, headers={"Location": "https://mirror.example/tree"})
     web.get("https://mirror.example/tree", json=[file("1")], headers={"Link": "<?c=2>; rel=next"})
@@ -142,14 +148,14 @@ def test_a_redirected_page_cannot_obtain_the_token(hub: Hub, web: responses.Requ
     assert len(web.calls) == 2
 
 
-def test_failing_page_fails_the_listing(hub: Hub, web: responses.RequestsMock) -> None:
+def test_failing_page_fails_the_listing(hub: SourceClient, web: responses.RequestsMock) -> None:
     web.get(TREE, json=[file("1")], headers={"Link": "<?cursor=2>; rel=next"})
     web.get(TREE, status=502)
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
 
 def test_listing_that_never_ends_is_too_large(
-    hub: Hub, web: responses.RequestsMock, monkeypatch: pytest.MonkeyPatch
+    hub: SourceClient, web: responses.RequestsMock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("gpustack_delivery.api_types.patterns.MAX_WALKED", 100)
     for number in range(4):
@@ -158,7 +164,7 @@ def test_listing_that_never_ends_is_too_large(
     assert reason_of(CALLS["list_tree"], hub) is ResolutionReason.MANIFEST_TOO_LARGE
 
 
-def test_huge_page_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
+def test_huge_page_is_unavailable(hub: SourceClient, web: responses.RequestsMock) -> None:
     web.get(TREE, body=b" " * ((16 << 20) + 1))
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
@@ -182,14 +188,14 @@ def test_huge_page_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None
     ],
 )
 def test_a_malformed_entry_fails_the_listing(
-    hub: Hub, web: responses.RequestsMock, item: object, expected: ResolutionReason
+    hub: SourceClient, web: responses.RequestsMock, item: object, expected: ResolutionReason
 ) -> None:
     web.get(TREE, json=[file("a"), item])
     assert reason_of(CALLS["list_tree"], hub) is expected
 
 
 def test_probe_uses_a_subfolder_if_the_root_has_no_files(
-    hub: Hub, web: responses.RequestsMock
+    hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     folder = {"type": "directory", "path": "a", "oid": BLOB, "size": 0}
     web.get(TREE, json=[folder], match=[responses.matchers.query_param_matcher({})])
@@ -199,7 +205,7 @@ def test_probe_uses_a_subfolder_if_the_root_has_no_files(
     assert reason_of(CALLS["probe"], hub) is DENIED
 
 
-def test_probe_passes_over_the_model_card(hub: Hub, web: responses.RequestsMock) -> None:
+def test_probe_passes_over_the_model_card(hub: SourceClient, web: responses.RequestsMock) -> None:
     """The access check skips the README, which a gated repository shows to everybody."""
     card = [file("LICENSE.txt"), file("README.md"), file("banner.png")]
     web.get(TREE, json=card, match=[responses.matchers.query_param_matcher({})])
@@ -219,7 +225,7 @@ def test_probe_passes_over_the_model_card(hub: Hub, web: responses.RequestsMock)
     ],
 )
 def test_a_response_from_a_proxy_neither_proves_nor_denies_access(
-    hub: Hub, web: responses.RequestsMock, status: int, headers: dict[str, str]
+    hub: SourceClient, web: responses.RequestsMock, status: int, headers: dict[str, str]
 ) -> None:
     """A web page or a login redirect counts as an outage, as a denial would revoke the artifact."""
     web.get(TREE, json=[file("a")])
@@ -227,13 +233,17 @@ def test_a_response_from_a_proxy_neither_proves_nor_denies_access(
     assert reason_of(CALLS["probe"], hub) is UNAVAILABLE
 
 
-def test_probe_fails_for_a_commit_without_files(hub: Hub, web: responses.RequestsMock) -> None:
+def test_probe_fails_for_a_commit_without_files(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     web.get(TREE, json=[])
     web.get(TREE, json=[])
     assert reason_of(CALLS["probe"], hub) is ResolutionReason.EMPTY_MANIFEST
 
 
-def test_a_token_is_valid_on_200_and_invalid_on_401(hub: Hub, web: responses.RequestsMock) -> None:
+def test_a_token_is_valid_on_200_and_invalid_on_401(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     whoami = f"{HUB}/api/whoami-v2"
     web.get(whoami, json={"name": "ann"})
     assert hub.accepts(TOKEN)
@@ -243,7 +253,7 @@ def test_a_token_is_valid_on_200_and_invalid_on_401(hub: Hub, web: responses.Req
     assert reason_of(lambda hub: hub.accepts(TOKEN), hub) is UNAVAILABLE
 
 
-def test_token_that_cannot_be_sent_is_not_accepted(hub: Hub) -> None:
+def test_token_that_cannot_be_sent_is_not_accepted(hub: SourceClient) -> None:
     broken = Token("hf_canary\n")
     assert not hub.accepts(broken)
     denied = reason_of(lambda hub: hub.resolve("org/model", "main", broken), hub)
@@ -260,7 +270,7 @@ def test_token_that_cannot_be_sent_is_not_accepted(hub: Hub) -> None:
         ("🤖\\x", "%F0%9F%A4%96%5Cx"),
     ],
 )
-def test_file_urls_are_escaped_once(hub: Hub, path: str, escaped: str) -> None:
+def test_file_urls_are_escaped_once(hub: SourceClient, path: str, escaped: str) -> None:
     assert (
         hub.file_url("org/model", COMMIT, ManifestEntry(path, 1, ""))
         == f"{HUB}/org/model/resolve/{COMMIT}/{escaped}"
@@ -278,7 +288,7 @@ def test_endpoint_that_cannot_be_used_is_refused(endpoint: str) -> None:
 
 def test_endpoint_keeps_its_prefix() -> None:
     """A mirror may be served under a path."""
-    hub: Hub = HuggingFace("http://mirror.example/hf/", Http(environment={}))
+    hub: SourceClient = HuggingFace("http://mirror.example/hf/", Http(environment={}))
     assert (
         hub.file_url("o/m", COMMIT, ManifestEntry("f", 1, ""))
         == f"http://mirror.example/hf/o/m/resolve/{COMMIT}/f"

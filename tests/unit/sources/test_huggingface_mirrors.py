@@ -11,7 +11,7 @@ from emulator.hubs import HuggingFaceHub, HuggingFaceQuirks, Rewrite, Status
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.sources.huggingface import HuggingFace
 from tests.unit.net.helpers import (
     DENIED,
@@ -32,7 +32,7 @@ from tests.unit.sources.test_huggingface import (
 
 
 @pytest.fixture
-def hub(http: Http) -> Hub:
+def hub(http: Http) -> SourceClient:
     """Return a client of the mocked endpoint."""
     return HuggingFace(HUB, http)
 
@@ -54,7 +54,7 @@ def test_a_link_to_the_public_hub_is_rewritten_to_the_mirror(
 
 
 def test_a_mirrors_token_does_not_follow_a_link_to_the_public_hub(
-    hub: Hub, web: responses.RequestsMock
+    hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     """A next-page link outside the API cannot be rewritten to the mirror, so it is rejected."""
     link = "<https://huggingface.co/login?next=2>; rel=next"
@@ -68,7 +68,9 @@ def folder(path: str) -> dict[str, Any]:
     return {"type": "directory", "oid": BLOB, "size": 0, "path": path}
 
 
-def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.RequestsMock) -> None:
+def test_folders_are_listed_if_recursive_is_ignored(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     web.get(TREE, json=[folder("a #1"), file("b"), folder("c")])
     web.get(f"{TREE}/a%20%231", json=[folder("a #1/d"), file("a #1/e")])
     web.get(f"{TREE}/a%20%231/d", json=[file("a #1/d/f")])
@@ -81,14 +83,14 @@ def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.Req
     ("status", "listed"), [(200, []), (200, [file("b")]), (404, []), (403, []), (503, [])]
 )
 def test_a_folder_that_cannot_be_opened_ends_the_listing(
-    hub: Hub, web: responses.RequestsMock, status: int, listed: list[Any]
+    hub: SourceClient, web: responses.RequestsMock, status: int, listed: list[Any]
 ) -> None:
     web.get(TREE, json=[folder("a"), file("b")])
     web.get(f"{TREE}/a", json=listed, status=status)
     assert reason_of(CALLS["list_tree"], hub) is UNAVAILABLE
 
 
-def test_a_repeated_page_is_reported(hub: Hub, web: responses.RequestsMock) -> None:
+def test_a_repeated_page_is_reported(hub: SourceClient, web: responses.RequestsMock) -> None:
     """A cache that ignores the query returns the first page forever."""
     web.get(TREE, json=[file("1")], headers={"Link": "<?cursor=2>; rel=next"})
     with pytest.raises(SourceError, match="the parameter cursor"):
@@ -96,7 +98,9 @@ def test_a_repeated_page_is_reported(hub: Hub, web: responses.RequestsMock) -> N
 
 
 @pytest.mark.parametrize("cut", [0, 17, 50, 1024])
-def test_a_truncated_listing_is_detected(hub: Hub, web: responses.RequestsMock, cut: int) -> None:
+def test_a_truncated_listing_is_detected(
+    hub: SourceClient, web: responses.RequestsMock, cut: int
+) -> None:
     """The revision's file names reveal that a proxy dropped the Link header."""
     names = [{"rfilename": f"{number:02}"} for number in range(cut + 2)]
     web.get(f"{MODELS}/revision/main", json={"sha": COMMIT, "siblings": names})
@@ -107,7 +111,7 @@ def test_a_truncated_listing_is_detected(hub: Hub, web: responses.RequestsMock, 
 
 
 def test_stale_revision_details_do_not_fail_a_listing(
-    hub: Hub, web: responses.RequestsMock
+    hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     """A file listing is accepted although the mirror's revision endpoint names other files.
 
@@ -120,7 +124,7 @@ def test_stale_revision_details_do_not_fail_a_listing(
 
 
 def test_a_repeated_page_with_a_new_cursor_is_reported(
-    hub: Hub, web: responses.RequestsMock
+    hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     for number in range(2):
         web.get(TREE, json=[file("1")], headers={"Link": f"<?cursor={number}>; rel=next"})
@@ -129,7 +133,9 @@ def test_a_repeated_page_with_a_new_cursor_is_reported(
 
 
 @pytest.mark.parametrize("empty", [3, 50])
-def test_a_few_empty_pages_are_skipped_and_many_end_the_listing(hub: Hub, empty: int) -> None:
+def test_a_few_empty_pages_are_skipped_and_many_end_the_listing(
+    hub: SourceClient, empty: int
+) -> None:
     with responses.RequestsMock(assert_all_requests_are_fired=False) as web:
         for number in range(empty):
             listed = [file("1")] if number == 0 else []
@@ -145,7 +151,7 @@ def test_a_few_empty_pages_are_skipped_and_many_end_the_listing(hub: Hub, empty:
 
 @pytest.mark.parametrize("status", [400, 404, 405, 422, 501])
 def test_without_tree_files_come_from_the_revision(
-    hub: Hub, web: responses.RequestsMock, status: int
+    hub: SourceClient, web: responses.RequestsMock, status: int
 ) -> None:
     blob = {"rfilename": "a", "size": 3, "blobId": BLOB}
     heavy = blob | {"rfilename": "b/c", "lfs": {"sha256": SHA256, "size": 3, "pointerSize": 130}}
@@ -162,7 +168,7 @@ def test_without_tree_files_come_from_the_revision(
 
 @pytest.mark.parametrize("has_head", [True, False])
 def test_missing_digests_come_from_file_headers(
-    hub: Hub, web: responses.RequestsMock, *, has_head: bool
+    hub: SourceClient, web: responses.RequestsMock, *, has_head: bool
 ) -> None:
     """If a mirror lists only file names, hashes and sizes come from each file's HTTP headers."""
     etags = {"a": (3, {"ETag": f'"{BLOB}"'}), "b/c": (0, {"ETag": f'W/"{BLOB}"'})}
@@ -201,7 +207,7 @@ def test_missing_digests_come_from_file_headers(
     ],
 )
 def test_a_missing_tree_endpoint_is_reported(
-    hub: Hub, web: responses.RequestsMock, details: dict[str, Any]
+    hub: SourceClient, web: responses.RequestsMock, details: dict[str, Any]
 ) -> None:
     web.get(TREE, status=404)
     web.get(f"{MODELS}/revision/{COMMIT}", json=details)
@@ -235,7 +241,7 @@ def test_a_missing_tree_endpoint_is_reported(
 )
 def test_resolving_without_the_revision_endpoint(
     web: responses.RequestsMock,
-    hub: Hub,
+    hub: SourceClient,
     missing: dict[str, Any],
     revision: str,
     details: dict[str, Any],
@@ -255,7 +261,9 @@ def test_resolving_without_the_revision_endpoint(
         assert caught.value.reason is UNAVAILABLE
 
 
-def test_json_is_read_whatever_its_content_type(hub: Hub, web: responses.RequestsMock) -> None:
+def test_json_is_read_whatever_its_content_type(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     """Static servers and some proxies label everything text/html."""
     body = f'\ufeff{{"sha": "{COMMIT}"}}'
     kind = "text/html"
@@ -264,7 +272,7 @@ def test_json_is_read_whatever_its_content_type(hub: Hub, web: responses.Request
 
 
 def test_an_unknown_revision_is_detected_without_the_revision_endpoint(
-    hub: Hub, web: responses.RequestsMock
+    hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     web.get(f"{MODELS}/revision/v1", status=404)
     web.get(MODELS, json={"sha": COMMIT, "siblings": [{"rfilename": "a"}]})
@@ -275,7 +283,9 @@ def test_an_unknown_revision_is_detected_without_the_revision_endpoint(
     assert caught.value.reason is ResolutionReason.REVISION_NOT_FOUND
 
 
-def test_a_rejected_recursive_parameter_is_dropped(hub: Hub, web: responses.RequestsMock) -> None:
+def test_a_rejected_recursive_parameter_is_dropped(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     query = responses.matchers.query_param_matcher
     for url, listed in ((TREE, [folder("a"), file("b")]), (f"{TREE}/a", [file("a/c")])):
         web.get(url, status=400, match=[query({"recursive": "true"})])
@@ -286,7 +296,7 @@ def test_a_rejected_recursive_parameter_is_dropped(hub: Hub, web: responses.Requ
 
 @pytest.mark.parametrize("origin", ["http://hub.example", "http://hub.example:8080"])
 def test_a_link_to_an_internal_port_is_rewritten(
-    hub: Hub, web: responses.RequestsMock, origin: str
+    hub: SourceClient, web: responses.RequestsMock, origin: str
 ) -> None:
     """A hub behind a TLS proxy links to its own http port."""
     link = f"<{TREE.replace(HUB, origin)}?cursor=2>; rel=next"
@@ -301,7 +311,7 @@ def test_a_link_to_an_internal_port_is_rewritten(
     ("byte", "passes"), [(206, True), (200, True), (302, True), (416, True), (403, False)]
 )
 def test_probe_falls_back_from_head_to_get(
-    hub: Hub, web: responses.RequestsMock, status: int, byte: int, *, passes: bool
+    hub: SourceClient, web: responses.RequestsMock, status: int, byte: int, *, passes: bool
 ) -> None:
     url = f"{HUB}/org/model/resolve/{COMMIT}/a"
     web.get(TREE, json=[file("a")])
@@ -313,7 +323,9 @@ def test_probe_falls_back_from_head_to_get(
         assert reason_of(CALLS["probe"], hub) is DENIED
 
 
-def test_an_absurd_size_header_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
+def test_an_absurd_size_header_is_unavailable(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     """A size with more digits than `int` accepts is the hub's fault, not a ValueError."""
     web.get(TREE, status=404)
     web.get(f"{MODELS}/revision/{COMMIT}", json={"sha": COMMIT, "siblings": [{"rfilename": "a"}]})

@@ -14,7 +14,7 @@ import responses
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.modelscope import ModelScope
 from tests.unit.api_types.wrong_values import variants
@@ -47,7 +47,7 @@ BLOBS: list[Any] = [
     {"Type": "blob", "Path": "a", "Size": 3, "Sha256": "b" * 64},
     {"Type": "tree", "Path": "d"},
 ]
-OPERATIONS: dict[str, Callable[[Hub], object]] = {
+OPERATIONS: dict[str, Callable[[SourceClient], object]] = {
     "resolve": lambda hub: hub.resolve("org/model", "branch", None),
     "list": lambda hub: Manifest.of(hub.list_tree("org/model", COMMIT, None)).digest,
     "probe": lambda hub: hub.probe("org/model", COMMIT, None),

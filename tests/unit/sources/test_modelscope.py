@@ -12,7 +12,7 @@ from responses.matchers import query_param_matcher
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.modelscope import ModelScope
 from tests.unit.net.helpers import (
@@ -32,7 +32,7 @@ SHA256 = "b" * 64
 
 
 @pytest.fixture
-def hub(http: Http) -> Hub:
+def hub(http: Http) -> SourceClient:
     """Return a client of the mocked endpoint."""
     return ModelScope(HUB, http)
 
@@ -77,7 +77,7 @@ def advertise(*lines: str) -> bytes:
     ],
     ids=["branch", "tag before branch", "peeled before tag"],
 )
-def test_hub_and_git_agree(hub: Hub, web: responses.RequestsMock, refs: list[str]) -> None:
+def test_hub_and_git_agree(hub: SourceClient, web: responses.RequestsMock, refs: list[str]) -> None:
     """A revision resolves if the API and git agree; git gets basic authentication."""
     query = {"Ref": "dev", "PageSize": "1"}
     web.get(f"{MODELS}/commits", json=commits(COMMIT), match=[query_param_matcher(query)])
@@ -109,14 +109,14 @@ def test_hub_and_git_agree(hub: Hub, web: responses.RequestsMock, refs: list[str
     ],
 )
 def test_a_commit_that_git_does_not_confirm_is_unavailable(
-    hub: Hub, web: responses.RequestsMock, git: dict[str, Any]
+    hub: SourceClient, web: responses.RequestsMock, git: dict[str, Any]
 ) -> None:
     web.get(f"{MODELS}/commits", json=commits(COMMIT))
     web.get(REFS, **{"content_type": MEDIA} | git)
     assert reason_of(lambda: hub.resolve("org/model", "dev", None)) is UNAVAILABLE
 
 
-def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) -> None:
+def test_disagreement_names_both_commits(hub: SourceClient, web: responses.RequestsMock) -> None:
     web.get(f"{MODELS}/commits", json=commits(COMMIT))
     web.get(REFS, body=advertise(f"{OTHER} refs/heads/dev"), content_type=MEDIA)
     with pytest.raises(SourceError, match=f"{COMMIT}.*{OTHER}"):
@@ -136,7 +136,7 @@ def test_disagreement_names_both_commits(hub: Hub, web: responses.RequestsMock) 
     ],
 )
 def test_an_empty_or_malformed_commit_list_fails(
-    hub: Hub, web: responses.RequestsMock, response: object, expected: ResolutionReason
+    hub: SourceClient, web: responses.RequestsMock, response: object, expected: ResolutionReason
 ) -> None:
     """An empty list is RevisionNotFound; a malformed one is SourceUnavailable."""
     web.get(f"{MODELS}/commits", json=response)
@@ -162,7 +162,7 @@ def test_an_empty_or_malformed_commit_list_fails(
 )
 @pytest.mark.parametrize("name", ["resolve", "list_tree", "probe"])
 def test_the_envelopes_error_code_takes_precedence_over_the_status(
-    hub: Hub,
+    hub: SourceClient,
     web: responses.RequestsMock,
     name: str,
     status: int,
@@ -180,7 +180,7 @@ def test_the_envelopes_error_code_takes_precedence_over_the_status(
 
 
 def test_a_folder_listed_within_itself_fails_the_listing(
-    hub: Hub, web: responses.RequestsMock
+    hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     cut = [tree(f"{n}") for n in range(3000)]
     circle = [tree(f"{n}") for n in range(2999)]
@@ -205,14 +205,14 @@ def test_a_folder_listed_within_itself_fails_the_listing(
     ],
 )
 def test_a_malformed_entry_fails_the_listing(
-    hub: Hub, web: responses.RequestsMock, item: object, expected: ResolutionReason
+    hub: SourceClient, web: responses.RequestsMock, item: object, expected: ResolutionReason
 ) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [item]}))
     assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None)) is expected
 
 
 def test_an_empty_commit_has_no_file_to_list_or_probe(
-    hub: Hub, web: responses.RequestsMock
+    hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": None}))
     assert hub.list_tree("org/model", COMMIT, None) == ()
@@ -225,7 +225,7 @@ def test_an_empty_commit_has_no_file_to_list_or_probe(
     ("status", "reason"), [(200, None), (302, None), (204, UNAVAILABLE), (403, DENIED)]
 )
 def test_a_redirect_or_the_first_byte_proves_access(
-    hub: Hub, web: responses.RequestsMock, status: int, reason: ResolutionReason | None
+    hub: SourceClient, web: responses.RequestsMock, status: int, reason: ResolutionReason | None
 ) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a"), blob("z"), blob("b&c")]}))
     query = {"Revision": COMMIT, "FilePath": "b&c"}
@@ -240,7 +240,7 @@ def test_a_redirect_or_the_first_byte_proves_access(
 
 
 def test_a_token_is_valid_on_200_and_invalid_on_401_or_403(
-    hub: Hub, web: responses.RequestsMock
+    hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     url = f"{HUB}/openapi/v1/users/me"
     web.get(url, json={})
@@ -254,13 +254,15 @@ def test_a_token_is_valid_on_200_and_invalid_on_401_or_403(
     assert not hub.accepts(Token("a\nb"))
 
 
-def test_file_urls_escape_in_the_query(hub: Hub) -> None:
+def test_file_urls_escape_in_the_query(hub: SourceClient) -> None:
     url = hub.file_url("org/model", COMMIT, ManifestEntry("a b/ü&#?%41.bin", 1, ""))
     path = "a+b%2F%C3%BC%26%23%3F%2541.bin"
     assert url == f"{MODELS}/repo?Revision={COMMIT}&FilePath={path}"
 
 
-def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.RequestsMock) -> None:
+def test_folders_are_listed_if_recursive_is_ignored(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     levels = {"": [blob("top"), tree("a")], "a": [tree("a/b")], "a/b": [blob("a/b/1")]}
     for root, entries in levels.items():
         query = {"Revision": COMMIT, "Recursive": "true"}
@@ -271,14 +273,16 @@ def test_folders_are_listed_if_recursive_is_ignored(hub: Hub, web: responses.Req
     assert {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)} == {"top", "a/b/1"}
 
 
-def test_a_denied_subfolder_is_unavailable(hub: Hub, web: responses.RequestsMock) -> None:
+def test_a_denied_subfolder_is_unavailable(hub: SourceClient, web: responses.RequestsMock) -> None:
     """A 403 for a subfolder counts as an outage, since the same token could list the root."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a")]}))
     web.get(f"{MODELS}/repo/files", status=403)
     assert reason_of(lambda: hub.list_tree("org/model", COMMIT, TOKEN)) is UNAVAILABLE
 
 
-def test_older_endpoints_get_the_token_as_a_cookie(hub: Hub, web: responses.RequestsMock) -> None:
+def test_older_endpoints_get_the_token_as_a_cookie(
+    hub: SourceClient, web: responses.RequestsMock
+) -> None:
     web.get(f"{MODELS}/repo/files", status=302, headers={"Location": "https://else.example/x"})
     web.get("https://else.example/x", json=envelope({"Files": [blob("a")]}))
     hub.list_tree("org/model", COMMIT, TOKEN)
@@ -290,7 +294,7 @@ def test_older_endpoints_get_the_token_as_a_cookie(hub: Hub, web: responses.Requ
 
 @pytest.mark.parametrize("status", [404, 405, 501])
 def test_probe_falls_back_from_head_to_get(
-    hub: Hub, web: responses.RequestsMock, status: int
+    hub: SourceClient, web: responses.RequestsMock, status: int
 ) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob("a")]}))
     web.head(f"{MODELS}/repo", status=status)

@@ -11,7 +11,7 @@ import responses
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, TransportError
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.sources.buckets.client import Buckets
 from gpustack_delivery.sources.oci import Registries
 from tests.unit.net.helpers import reason_of
 from tests.unit.origin import Origin

@@ -16,8 +16,8 @@ from gpustack_delivery.api_types.patterns import FileSelection, Patterns
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
-from gpustack_delivery.ports import Hub
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.ports import SourceClient
+from gpustack_delivery.sources.buckets.client import Buckets
 from gpustack_delivery.sources.folders import read_folder
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.modelscope import PAGE_ENTRIES, ModelScope
@@ -39,7 +39,7 @@ def _small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gpustack_delivery.api_types.patterns._NAMES_PER_LEVEL", 2)
 
 
-def hugging_face(http: Http, web: Web, good: list[str], bad: list[str]) -> Hub:
+def hugging_face(http: Http, web: Web, good: list[str], bad: list[str]) -> SourceClient:
     tree = [{"type": "file", "path": path, "size": 1, "oid": COMMIT} for path in good]
     web.get(f"{MODELS}/tree/{COMMIT}", json=tree + [{"type": "link", "path": p} for p in bad])
     return HuggingFace("https://hub.example", http)
@@ -49,12 +49,12 @@ def blobs(paths: list[str], digest: str = HEX) -> list[dict[str, Any]]:
     return [{"Type": "blob", "Path": path, "Size": 1, "Sha256": digest} for path in paths]
 
 
-def model_scope(http: Http, web: Web, good: list[str], bad: list[str]) -> Hub:
+def model_scope(http: Http, web: Web, good: list[str], bad: list[str]) -> SourceClient:
     web.get(LISTING, json={"Code": 200, "Data": {"Files": blobs(good) + blobs(bad, "")}})
     return ModelScope("https://hub.example", http)
 
 
-def bucket(http: Http, web: Web, good: list[str], bad: list[str]) -> Hub:
+def bucket(http: Http, web: Web, good: list[str], bad: list[str]) -> SourceClient:
     lines = [f"{HEX}  {path}\n" for path in good + bad] + [f"{0:064}  {path}\n" for path in bad]
     web.get("https://hub.example/model/SHA256SUMS", body="".join(lines))
     items = "".join(f"<Contents><Key>{key}</Key><Size>1</Size></Contents>" for key in good)
@@ -62,7 +62,7 @@ def bucket(http: Http, web: Web, good: list[str], bad: list[str]) -> Hub:
     return Buckets("https://hub.example", http)
 
 
-def registry(http: Http, web: Web, good: list[str], bad: list[str], **notes: str) -> Hub:
+def registry(http: Http, web: Web, good: list[str], bad: list[str], **notes: str) -> SourceClient:
     layers = [
         {
             "mediaType": "x.raw" if path in good else "x.tar",
@@ -76,7 +76,7 @@ def registry(http: Http, web: Web, good: list[str], bad: list[str], **notes: str
     return Registries("https://hub.example", http)
 
 
-def listed(hub: Hub, patterns: Patterns) -> list[str]:
+def listed(hub: SourceClient, patterns: Patterns) -> list[str]:
     return [e.path for e in hub.list_tree(REPOSITORY, COMMIT, None, FileSelection(patterns))]
 
 
@@ -85,7 +85,12 @@ def listed(hub: Hub, patterns: Patterns) -> list[str]:
     ("good", "bad", "why"), [(MANY, [], "over 5 files"), ([], ["data/odd"], "data/odd")]
 )
 def test_only_selected_files_can_fail_a_listing(
-    http: Http, web: Web, source: Callable[..., Hub], good: list[str], bad: list[str], why: str
+    http: Http,
+    web: Web,
+    source: Callable[..., SourceClient],
+    good: list[str],
+    bad: list[str],
+    why: str,
 ) -> None:
     hub = source(http, web, ["w.gguf", *good], bad)
     assert listed(hub, Patterns(allow=("*.gguf",))) == ["w.gguf"]
@@ -96,7 +101,7 @@ def test_only_selected_files_can_fail_a_listing(
 
 @pytest.mark.parametrize("source", [hugging_face, model_scope, bucket])
 def test_an_endless_listing_fails_whatever_the_patterns(
-    http: Http, web: Web, source: Callable[..., Hub]
+    http: Http, web: Web, source: Callable[..., SourceClient]
 ) -> None:
     hub = source(http, web, [str(number) for number in range(21)], [])
     with pytest.raises(SourceError, match="over 20 files and folders, selected or not"):

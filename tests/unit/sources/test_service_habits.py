@@ -13,10 +13,10 @@ from contextlib import contextmanager
 import pytest
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.sources.buckets.client import Buckets
 from gpustack_delivery.sources.oci import Registries
 from tests.unit.origin import Origin
 
@@ -128,7 +128,7 @@ def test_login_works_with_two_challenges_and_a_multiline_password(http, form):
         return wire.respond(401, WWW_Authenticate=form.format(bearer))
 
     with registry(http, answer) as hub:
-        files = hub.list_tree("r/a", "v1", HubSource(HubKind.OCI, "r/a").credential(secret))
+        files = hub.list_tree("r/a", "v1", RemoteSource(SourceKind.OCI, "r/a").credential(secret))
     assert [one.path for one in files] == ["w"]
 
 
@@ -227,7 +227,7 @@ def test_folder_markers_are_skipped_and_a_bearer_token_is_accepted(http, web):
     sizes = {"a": 0, "a.txt": 0, "a/b": 1}
     rows = "".join(f"<Contents><Key>{k}</Key><Size>{n}</Size></Contents>" for k, n in sizes.items())
     web.get("https://s3.example/abc/", body=f"<ListBucketResult>{rows}</ListBucketResult>")
-    token = HubSource(HubKind.S3, "").credential({"token": "ya29.x\n"})
+    token = RemoteSource(SourceKind.S3, "").credential({"token": "ya29.x\n"})
     folder = Buckets("r=https://s3.example", http).open("r/abc", token)
     assert list(folder.objects(bool)) == ["a.txt", "a/b"]
     assert web.calls[0].request.headers["Authorization"] == "Bearer ya29.x"

@@ -12,7 +12,7 @@ from huggingface_hub.errors import LocalEntryNotFoundError
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.store import views
 from gpustack_delivery.store.views import HubCacheView, compare_view
 from spec_tests.waiting import eventually
@@ -57,7 +57,7 @@ def test_a_view_without_a_hub_has_the_commit_that_its_spec_names() -> None:
     manifest = manifest_of(FILES)
     for revision, commit in ((COMMIT, COMMIT), ("main", "f" * 40)):
         member = {"repository": "org/name", "revision": revision}
-        source = HubSource.from_wire(HubKind.HUGGING_FACE, member)
+        source = RemoteSource.from_wire(SourceKind.HUGGING_FACE, member)
         assert HubCacheView.of(tree, manifest, source, "").references == {"main": commit}
 
 

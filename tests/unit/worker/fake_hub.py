@@ -1,4 +1,4 @@
-"""An in-memory `ports.Hub`."""
+"""An in-memory `ports.SourceClient`."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.node_store import SourceAccess
 from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.errors import ResolutionReason, SourceError
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 
 COMMIT = "c" * 40
 
 
-class FakeHub(Hub):
+class FakeHub(SourceClient):
     """A hub with configurable results that records its calls."""
 
     def __init__(self, files: Mapping[str, bytes | int] | None = None) -> None:
@@ -30,11 +30,11 @@ class FakeHub(Hub):
         self.accepted = True
         self.calls: list[str] = []
         self.tokens: list[Token | None] = []
-        self.opened: list[tuple[HubKind, HubAccess, str]] = []
+        self.opened: list[tuple[SourceKind, SourceAccess, str]] = []
 
     @contextmanager
-    def open(self, kind: HubKind, access: HubAccess, ca_pem: str) -> Iterator[Hub]:
-        """Open this hub; implements `hubs.OpenHub`."""
+    def open(self, kind: SourceKind, access: SourceAccess, ca_pem: str) -> Iterator[SourceClient]:
+        """Open this hub; implements `hubs.OpenSourceClient`."""
         self.opened.append((kind, access, ca_pem))
         yield self
 

@@ -14,7 +14,7 @@ from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeployment
 from gpustack_delivery.api_types.node_store import ModelState
 from gpustack_delivery.api_types.resources import CLAIMS, Json, Resource
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.pods.containers import (
@@ -54,7 +54,7 @@ from gpustack_delivery.decisions.pods.volumes import (
 from gpustack_delivery.decisions.readiness import is_outdated_refusal, never_mounts, refusal
 from gpustack_delivery.errors import FailureReason, ForbiddenError
 from gpustack_delivery.kube.objects import event_time, get_or_none, last_event
-from gpustack_delivery.node.delivery_errors import HUB_FAILURES
+from gpustack_delivery.node.delivery_errors import SOURCE_FAILURES
 
 _KEEP_THEM: Final = "; keep the Pods until a new one has started, and postpone drains"
 _CANNOT_RESTART: Final = "would not survive an eviction or a reboot"
@@ -212,7 +212,7 @@ class Judge:
         """Warn of an obstacle to a restart that only the node or the source could confirm."""
         artifact = artifact_of(self._objects, pod, volume)
         source = artifact.spec.source if artifact else None
-        if not (artifact and artifact.status.resolved and isinstance(source, HubSource)):
+        if not (artifact and artifact.status.resolved and isinstance(source, RemoteSource)):
             return None
         uid, namespace = artifact.metadata.uid, artifact.metadata.namespace
         grant = MountGrant(uid, source, artifact.spec.patterns, artifact.status.resolved, namespace)
@@ -255,7 +255,7 @@ class Judge:
             why = f"the download failed, {entry.reason}: {entry.message}"
             ours = entry.reason != FailureReason.ACCESS_DENIED
             remedy = LARGER_DISK if NEVER_FITS in entry.message else _FAILURES.get(entry.reason)
-            if entry.reason in HUB_FAILURES and holds(status.conditions, DEGRADED):
+            if entry.reason in SOURCE_FAILURES and holds(status.conditions, DEGRADED):
                 remedy = "the ModelArtifact fails at its source too; see the line `artifacts`"
             if remedy:
                 return Diagnosis(CANNOT_START, why, remedy, ours)

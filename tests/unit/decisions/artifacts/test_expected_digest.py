@@ -91,7 +91,7 @@ def test_a_claim_is_resolved_while_it_exists() -> None:
     lifecycle = ArtifactLifecycle(CLAIM).mark_resolving()
     assert lifecycle.plan() == Step(ResolutionAction.FIND_CLAIM)
     missing = StepFailure(
-        ResolutionReason.CLAIM_NOT_FOUND, "the claim w does not exist", from_hub=False
+        ResolutionReason.CLAIM_NOT_FOUND, "the claim w does not exist", from_source=False
     )
     assert lifecycle.conclude(missing).requeue_seconds is None
     assert lifecycle.condition_summary == "False/ClaimNotFound True/ClaimNotFound"

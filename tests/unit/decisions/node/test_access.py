@@ -13,7 +13,7 @@ from gpustack_delivery.api_types.allowed_namespaces import (
 )
 from gpustack_delivery.api_types.artifact import ModelArtifact, Resolved
 from gpustack_delivery.api_types.patterns import Patterns
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.node.access import allowed_namespaces_of, may_have
 
@@ -28,7 +28,7 @@ def only(*namespaces: str) -> AllowedNamespaces:
 
 def grant(namespace: str, commit: str = "", secret: str = "") -> MountGrant:
     """Return a mount grant. Without a commit, its digest is an unverified `expectedDigest`."""
-    source = HubSource(HubKind.HUGGING_FACE, "org/name", "main", secret)
+    source = RemoteSource(SourceKind.HUGGING_FACE, "org/name", "main", secret)
     return MountGrant("uid", source, Patterns(), Resolved(0, DIGEST, revision=commit), namespace)
 
 

@@ -8,9 +8,9 @@ import pytest
 
 from gpustack_delivery.api_types.node_store import (
     DownloadLimits,
-    HubAccess,
     KubeletThresholds,
     NodeStoreSpec,
+    SourceAccess,
     Watermarks,
 )
 from gpustack_delivery.api_types.stores import ModelStore
@@ -28,7 +28,7 @@ GPU = {"pool": "gpu"}
 DEFAULT_SPEC = NodeStoreSpec(
     watermarks=Watermarks(80, 70),
     download=DownloadLimits(8, 0),
-    hub=HubAccess("https://huggingface.co", "https://www.modelscope.cn"),
+    hub=SourceAccess("https://huggingface.co", "https://www.modelscope.cn"),
     peer_sync_enabled=True,
 )
 
@@ -60,7 +60,7 @@ def test_the_settings_can_be_read_back_from_a_spec() -> None:
 
     It leaves out limits that may come from a ModelStore.
     """
-    hub = HubAccess("https://a", "https://b", "http://c", "d", "e")
+    hub = SourceAccess("https://a", "https://b", "http://c", "d", "e")
     spec = NodeStoreSpec(Watermarks(66, 55), DownloadLimits(3, 7), hub, peer_sync_enabled=False)
     assert merge(settings_of(spec), [], GPU, None, None).spec == spec
     assert settings.HIGH_WATERMARK.name not in settings_of(replace(spec, store="a"))
@@ -94,10 +94,13 @@ def test_broken_selector_freezes_only_its_own_nodes() -> None:
         (replace(DEFAULT_SPEC, download=DownloadLimits(0)), "concurrency"),
         (replace(DEFAULT_SPEC, download=DownloadLimits(65)), "concurrency"),
         (replace(DEFAULT_SPEC, download=DownloadLimits(8, -1)), "bytesPerSecond"),
-        (replace(DEFAULT_SPEC, hub=HubAccess("")), "huggingFaceEndpoint"),
-        (replace(DEFAULT_SPEC, hub=HubAccess("https://h", "ms")), "modelScopeEndpoint"),
-        (replace(DEFAULT_SPEC, hub=HubAccess("https://h", https_proxy="p")), "httpsProxy"),
-        (replace(DEFAULT_SPEC, hub=HubAccess("https://h", ca_bundle_config_map="_")), "caBundle"),
+        (replace(DEFAULT_SPEC, hub=SourceAccess("")), "huggingFaceEndpoint"),
+        (replace(DEFAULT_SPEC, hub=SourceAccess("https://h", "ms")), "modelScopeEndpoint"),
+        (replace(DEFAULT_SPEC, hub=SourceAccess("https://h", https_proxy="p")), "httpsProxy"),
+        (
+            replace(DEFAULT_SPEC, hub=SourceAccess("https://h", ca_bundle_config_map="_")),
+            "caBundle",
+        ),
         (replace(DEFAULT_SPEC, kubelet=KubeletThresholds("101%")), "nodefsAvailable"),
         (replace(DEFAULT_SPEC, kubelet=KubeletThresholds("", "-1Gi")), "imagefsAvailable"),
         (replace(DEFAULT_SPEC, kubelet=KubeletThresholds("much")), "nodefsAvailable"),

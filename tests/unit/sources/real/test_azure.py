@@ -12,13 +12,13 @@ import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.manifest import Manifest
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.containers import CREDENTIAL, SAS_KEY
 from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, SIGNATURE_POLICY
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.buckets import azure
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.sources.buckets.client import Buckets
 from tests.azurite import Azurite, access_token
 from tests.azurite import azurite as start_azurite
 from tests.servers import sums
@@ -41,7 +41,7 @@ def download(
 ) -> dict[str, bytes]:
     """Resolve a container's folder as the worker does; return its files, read as a node does."""
     with closing(Http(environment={}, ca_pem=Path(server.ca_file).read_text())) as http:
-        hub = Buckets(server.entry, http, HubKind.AZURE_BLOB)
+        hub = Buckets(server.entry, http, SourceKind.AZURE_BLOB)
         repository, key = f"acme/{folder}", CREDENTIAL.read(secret, "")
         commit = hub.resolve(repository, checksums, key)
         files = Manifest.of(hub.list_tree(repository, commit, key)).entries

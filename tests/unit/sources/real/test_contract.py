@@ -11,7 +11,7 @@ import pytest
 
 from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub, ModelScopeHub
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.settings import ENDPOINTS
 from tests.azurite import ACCOUNT
 from tests.servers import KEYS, PASSWORD
@@ -27,7 +27,7 @@ class Server:
     whether the server shows that two uploads have the same content, so that a node keeps one copy.
     """
 
-    kind: HubKind
+    kind: SourceKind
     setting: str
     publish: Callable[[str, Mapping[str, bytes]], Json]
     secret: Mapping[str, str]
@@ -36,8 +36,8 @@ class Server:
     shares_files: bool = True
 
 
-def model_hub(kind: HubKind, request: pytest.FixtureRequest) -> Server:
-    hub = HuggingFaceHub() if kind is HubKind.HUGGING_FACE else ModelScopeHub()
+def model_hub(kind: SourceKind, request: pytest.FixtureRequest) -> Server:
+    hub = HuggingFaceHub() if kind is SourceKind.HUGGING_FACE else ModelScopeHub()
     request.addfinalizer(hub.start().stop)
     hub.add_token(PASSWORD, "a")
 
@@ -55,7 +55,9 @@ def bucket(name: str, request: pytest.FixtureRequest) -> Server:
         server.publish("contract", prefix, files)
         return {"endpoint": "lake", "bucket": "contract", "prefix": prefix}
 
-    return Server(HubKind.S3, server.entry, publish, KEYS, KEYS | {"AWS_SECRET_ACCESS_KEY": "no"})
+    return Server(
+        SourceKind.S3, server.entry, publish, KEYS, KEYS | {"AWS_SECRET_ACCESS_KEY": "no"}
+    )
 
 
 def container(name: str, request: pytest.FixtureRequest) -> Server:
@@ -66,7 +68,9 @@ def container(name: str, request: pytest.FixtureRequest) -> Server:
         return {"account": ACCOUNT, "container": "contract", "prefix": prefix}
 
     secrets = server.secret("contract"), server.secret("another")
-    return Server(HubKind.AZURE_BLOB, server.entry, publish, *secrets, ACCOUNT, shares_files=False)
+    return Server(
+        SourceKind.AZURE_BLOB, server.entry, publish, *secrets, ACCOUNT, shares_files=False
+    )
 
 
 def registry(name: str, request: pytest.FixtureRequest) -> Server:
@@ -76,29 +80,29 @@ def registry(name: str, request: pytest.FixtureRequest) -> Server:
         return {"reference": server.push(f"team-a/contract-{tag}:{tag}", files)}
 
     secrets = server.secret("team-a"), server.secret("team-a", "wrong")
-    return Server(HubKind.OCI, server.entry, publish, *secrets)
+    return Server(SourceKind.OCI, server.entry, publish, *secrets)
 
 
 SERVERS = {
-    HubKind.HUGGING_FACE: [pytest.param(model_hub, HubKind.HUGGING_FACE, id="huggingface")],
-    HubKind.MODEL_SCOPE: [pytest.param(model_hub, HubKind.MODEL_SCOPE, id="modelscope")],
-    HubKind.S3: [
+    SourceKind.HUGGING_FACE: [pytest.param(model_hub, SourceKind.HUGGING_FACE, id="huggingface")],
+    SourceKind.MODEL_SCOPE: [pytest.param(model_hub, SourceKind.MODEL_SCOPE, id="modelscope")],
+    SourceKind.S3: [
         pytest.param(bucket, name, id=name, marks=pytest.mark.needs(name))
         for name in ("minio", "rclone")
     ],
-    HubKind.OCI: [
+    SourceKind.OCI: [
         pytest.param(
             registry, "registry", id="bearer", marks=pytest.mark.needs("registry", "minio")
         ),
         pytest.param(registry, "basic_registry", id="basic", marks=pytest.mark.needs("registry")),
     ],
-    HubKind.AZURE_BLOB: [
+    SourceKind.AZURE_BLOB: [
         pytest.param(container, "azurite", id="azurite", marks=pytest.mark.needs("azurite"))
     ],
 }
 
 
-@pytest.mark.parametrize(("start", "name"), [one for kind in HubKind for one in SERVERS[kind]])
+@pytest.mark.parametrize(("start", "name"), [one for kind in SourceKind for one in SERVERS[kind]])
 def test_a_private_model_reaches_its_namespace_alone(
     start: Callable[[str, pytest.FixtureRequest], Server],
     name: str,

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from gpustack_delivery.api_types.sources import HubKind
-from gpustack_delivery.decisions.setting_parsers import hub_parser
+from gpustack_delivery.api_types.sources import SourceKind
+from gpustack_delivery.decisions.setting_parsers import endpoints_parser
 from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, S3_ENDPOINTS
 from spec_tests.targets.loopback import free_port
 from tests import servers
@@ -152,5 +152,5 @@ def test_the_manuals_setting_entries_for_hosted_services_are_valid():
     entries = re.findall(r"\| `([^`]*https://[^`]*)`", table.replace("NAME", "name"))
     assert len(entries) == table.count("\n") - 1
     for entry in entries:
-        kind = HubKind.S3 if re.match(r"\w+=", entry) else HubKind.OCI
-        assert hub_parser(kind)(entry)
+        kind = SourceKind.S3 if re.match(r"\w+=", entry) else SourceKind.OCI
+        assert endpoints_parser(kind)(entry)

@@ -25,7 +25,7 @@ from gpustack_delivery.download.retries import RetryPauses
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.redaction import Token
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.sources.buckets.client import Buckets
 from spec_tests.waiting import eventually
 from tests import servers
 from tests.servers import DOMAIN, KEYS, REGION, S3Server, sums

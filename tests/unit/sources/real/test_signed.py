@@ -13,7 +13,7 @@ from gpustack_delivery.api_types.sources.registries import LOGIN
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.signatures.policy import parse_policy
 from gpustack_delivery.sources.oci import Registries
@@ -27,7 +27,9 @@ from tests.unit.sources.real.tenants import FILES, tenants_with
 KEY = Key("release")
 
 
-def signer_of(hub: Hub, repository: str, revision: str, token: Token | None, text: str) -> str:
+def signer_of(
+    hub: SourceClient, repository: str, revision: str, token: Token | None, text: str
+) -> str:
     commit = hub.resolve(repository, revision, token)
     files = hub.list_tree(repository, commit, token)
     listed = ListedRevision(hub, repository, commit, token, files, Patterns())

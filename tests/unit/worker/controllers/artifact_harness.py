@@ -11,9 +11,9 @@ from gpustack_delivery.worker.controllers.artifact_sources import ArtifactSource
 from gpustack_delivery.worker.controllers.artifacts import Artifacts
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
 from gpustack_delivery.worker.controllers.role_keys import RoleKeys
-from gpustack_delivery.worker.hubs import Hubs
 from gpustack_delivery.worker.metrics import WorkerMetrics
 from gpustack_delivery.worker.node_health import NodeJudge
+from gpustack_delivery.worker.source_clients import SourceClients
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.fake_hub import FakeHub
 from tests.unit.worker.harness import NAMESPACE, ControllerHarness
@@ -44,7 +44,7 @@ class ArtifactHarness(ControllerHarness):
         super().__init__(kube, secrets_in, seeds=seeds)
         self.hub = hub
         self.metrics = WorkerMetrics()
-        hubs = Hubs(kube, NAMESPACE, self.settings.values_for_source, hub.open)
+        hubs = SourceClients(kube, NAMESPACE, self.settings.values_for_source, hub.open)
         keys = RoleKeys(self.context, hubs, username=WORKER)
         sources = ArtifactSources(kube, self.informers, hubs, self.events, self.clock, keys)
         context = replace(self.context, observer=self.metrics)

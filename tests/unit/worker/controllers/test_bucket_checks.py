@@ -25,7 +25,7 @@ from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
 from gpustack_delivery.errors import ForbiddenError, NotFoundError
 from gpustack_delivery.net.http import HttpResponse
 from gpustack_delivery.net.rate_limits import RateLimits
-from gpustack_delivery.sources.buckets.hub import Buckets
+from gpustack_delivery.sources.buckets.client import Buckets
 from tests.servers import sums
 from tests.signing import Key, policy
 from tests.unit.fakes import ManualClock, secret_data

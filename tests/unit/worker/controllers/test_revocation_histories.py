@@ -16,12 +16,12 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, SECRETS, SERVICE_ACCOUNTS
-from gpustack_delivery.api_types.sources import HubKind, roles
+from gpustack_delivery.api_types.sources import SourceKind, roles
 from gpustack_delivery.api_types.sources.expiry import EXPIRY_KEY
 from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions.settings import ENDPOINTS, OCI_REGISTRIES, S3_ENDPOINTS
 from gpustack_delivery.errors import ForbiddenError
-from gpustack_delivery.worker.hubs import open_hub
+from gpustack_delivery.worker.source_clients import open_source_client
 from tests.servers import sums
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import secret_data
@@ -104,7 +104,7 @@ class History:
         if kind == "registry":
             set_setting(self.kube, OCI_REGISTRIES, "r=https://source.example")
         elif kind == "hub":
-            set_setting(self.kube, ENDPOINTS[HubKind.HUGGING_FACE], "https://hub.example")
+            set_setting(self.kube, ENDPOINTS[SourceKind.HUGGING_FACE], "https://hub.example")
         else:
             set_setting(
                 self.kube, S3_ENDPOINTS, "lake=https://source.example sts=https://sts.example"
@@ -140,7 +140,7 @@ class History:
     def restart(self, away_seconds=0):
         self.stack.close()
         before = self.run
-        self.run = ArtifactHarness(self.kube, SimpleNamespace(open=open_hub))
+        self.run = ArtifactHarness(self.kube, SimpleNamespace(open=open_source_client))
         if before is not None:
             self.run.clock.advance(before.clock.now() + away_seconds - self.run.clock.now())
         self.stack.enter_context(self.run)

@@ -12,7 +12,7 @@ from urllib.parse import parse_qs
 import pytest
 
 from gpustack_delivery.api_types.resources import ROLES, SECRETS, SERVICE_ACCOUNTS
-from gpustack_delivery.api_types.sources import HubKind, roles
+from gpustack_delivery.api_types.sources import SourceKind, roles
 from gpustack_delivery.api_types.sources.credentials import secret_data
 from gpustack_delivery.api_types.sources.purposes import SEND_TO
 from gpustack_delivery.decisions.settings import ENDPOINTS
@@ -28,20 +28,20 @@ from tests.unit.worker.token_services.record import CLIENT, GKE, TENANT
 class Cloud:
     """How an administrator and a tenant set up an identity at one cloud."""
 
-    kind: HubKind
+    kind: SourceKind
     options: str
     notes: dict[str, str]
     member: dict[str, str]
 
 
 GOOGLE = Cloud(
-    HubKind.S3,
+    SourceKind.S3,
     f"sts=https://sts.example/v1/token audience={GKE}",
     {roles.ENDPOINT: "lake"},
     {"endpoint": "lake", "bucket": "models"},
 )
 AZURE = Cloud(
-    HubKind.AZURE_BLOB,
+    SourceKind.AZURE_BLOB,
     f"sts=https://sts.example/{TENANT}",
     {roles.AZURE_ACCOUNT: "lake", roles.CLIENT_ID: CLIENT},
     {"account": "lake", "container": "models"},

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.roles import RoleRequest
 from gpustack_delivery.decisions.endpoints import NamedEndpoint
 from gpustack_delivery.net.http import Http
@@ -27,7 +27,7 @@ from tests.unit.worker.token_services.record import (
 
 AWS = RoleRequest("models", "lake", "arn:role")
 GOOGLE = RoleRequest("models", "lake", "")
-AZURE = RoleRequest("models", "lake", CLIENT, HubKind.AZURE_BLOB)
+AZURE = RoleRequest("models", "lake", CLIENT, SourceKind.AZURE_BLOB)
 
 
 def service(http, asked, url, audience):

@@ -1,4 +1,4 @@
-"""Checks that this machine reaches the hubs and their download hosts.
+"""Checks that this machine reaches the sources and their download hosts.
 
 Hubs redirect large files to another host, which firewall rules often miss.
 """
@@ -13,10 +13,10 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
-from gpustack_delivery.api_types.node_store import HubAccess, ca_bundle_of
+from gpustack_delivery.api_types.node_store import SourceAccess, ca_bundle_of
 from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.api_types.resources import CONFIG_MAPS, MODEL_ARTIFACTS
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.causes import (
     OF_ARTIFACT,
     Cause,
@@ -33,9 +33,9 @@ from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.net.proxies import ProxyRule
 from gpustack_delivery.net.signing import unsigned
-from gpustack_delivery.ports import Hub, Kube, Signer
+from gpustack_delivery.ports import Kube, Signer, SourceClient
 from gpustack_delivery.redaction import redacted_url
-from gpustack_delivery.sources.hubs import new_hub
+from gpustack_delivery.sources.clients import new_client
 
 _CHECK_NETWORK: Final = (
     "check the endpoint, proxy and CA bundle Settings, and the node's egress rules"
@@ -43,7 +43,7 @@ _CHECK_NETWORK: Final = (
 _FIRST_BYTE: Final = {"Range": "bytes=0-0"}
 
 
-def check_hubs(kube: Kube, namespace: str, access: HubAccess) -> Iterator[Finding]:
+def check_sources(kube: Kube, namespace: str, access: SourceAccess) -> Iterator[Finding]:
     """Check the model hubs that artifacts use, and every S3 endpoint and registry configured.
 
     If no artifact names a source, Hugging Face is checked.
@@ -53,18 +53,18 @@ def check_hubs(kube: Kube, namespace: str, access: HubAccess) -> Iterator[Findin
     except KubeError:  # the permissions check reports it
         artifacts = []
     sources = [artifact.spec.source for artifact in artifacts]
-    named = {source.hub for source in sources if isinstance(source, HubSource)}
-    for kind in [kind for kind in HubKind if kind in named] or [HubKind.HUGGING_FACE]:
-        if kind.record.is_model_hub:
+    named = {source.kind for source in sources if isinstance(source, RemoteSource)}
+    for kind in [kind for kind in SourceKind if kind in named] or [SourceKind.HUGGING_FACE]:
+        if kind.is_model_hub:
             yield check("hub", partial(_hub, kube, namespace, access, kind, artifacts))
-    for kind in HubKind:
+    for kind in SourceKind:
         options = kind.record.endpoint_options
         if options is not None:
             yield from _check_named(kube, namespace, access, kind, options)
 
 
 def _check_named(
-    kube: Kube, namespace: str, access: HubAccess, kind: HubKind, options: Mapping[str, str]
+    kube: Kube, namespace: str, access: SourceAccess, kind: SourceKind, options: Mapping[str, str]
 ) -> Iterator[Finding]:
     try:
         endpoints = read_endpoints(access.endpoint(kind), options)
@@ -74,7 +74,7 @@ def _check_named(
         yield check(kind.value, partial(_server, kube, namespace, access, endpoint.url))
 
 
-def _server(kube: Kube, namespace: str, access: HubAccess, url: str) -> str:
+def _server(kube: Kube, namespace: str, access: SourceAccess, url: str) -> str:
     """Check that an S3 endpoint or registry answers; reading would need a tenant's credential."""
     via = _proxy_description(access, url)
     bundle = _ca_bundle(kube, namespace, access)
@@ -97,25 +97,27 @@ def _no_answer(url: str, via: str, why: str, cause: Cause | None) -> ProblemErro
 def _hub(
     kube: Kube,
     namespace: str,
-    access: HubAccess,
-    kind: HubKind,
+    access: SourceAccess,
+    kind: SourceKind,
     artifacts: Sequence[ModelArtifact],
 ) -> str:
     endpoint = access.endpoint(kind)
     via = _proxy_description(access, access.endpoint(kind))
     bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
-        hub = new_hub(kind, access, http)
+        client = new_client(kind, access, http)
         try:
             # This repository does not exist: a refusal shows that the hub is reachable.
-            hub.resolve("gpustack/doctor", "main", None)
+            client.resolve("gpustack/doctor", "main", None)
         except SourceError as fault:
             if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE or fault.cause is Cause.WEB_PAGE:
                 raise _no_answer(endpoint, via, str(fault), fault.cause) from None
-        return f"{endpoint} answers {via}{_files(http, hub, kind, artifacts)}"
+        return f"{endpoint} answers {via}{_files(http, client, kind, artifacts)}"
 
 
-def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifact]) -> str:
+def _files(
+    http: Http, client: SourceClient, kind: SourceKind, artifacts: Sequence[ModelArtifact]
+) -> str:
     """Check the hub's download host by requesting one byte of a public artifact's largest file.
 
     Returns the text to append to the hub's finding, or "" if no artifact is suitable.
@@ -123,19 +125,19 @@ def _files(http: Http, hub: Hub, kind: HubKind, artifacts: Sequence[ModelArtifac
     for artifact in artifacts:
         source = artifact.spec.source
         resolved = artifact.status.resolved
-        if not (isinstance(source, HubSource) and resolved and resolved.revision):
+        if not (isinstance(source, RemoteSource) and resolved and resolved.revision):
             continue
-        if source.hub is not kind or source.secret_name:
+        if source.kind is not kind or source.secret_name:
             continue
         try:
             selection = FileSelection(artifact.spec.patterns)
-            entries = hub.list_tree(source.repository, resolved.revision, None, selection)
+            entries = client.list_tree(source.repository, resolved.revision, None, selection)
         except SourceError:
             continue  # it is no longer public
         largest = max(entries, key=lambda entry: entry.size_bytes, default=None)
         if largest:
-            url = hub.file_url(source.repository, resolved.revision, largest)
-            return _first_byte(http, url, hub.signer(source.repository, None))
+            url = client.file_url(source.repository, resolved.revision, largest)
+            return _first_byte(http, url, client.signer(source.repository, None))
     return ""
 
 
@@ -162,14 +164,14 @@ def _no_files(host: str, why: str, cause: Cause | None) -> ProblemError:
     )
 
 
-def _proxy_description(access: HubAccess, endpoint: str) -> str:
+def _proxy_description(access: SourceAccess, endpoint: str) -> str:
     proxy = ProxyRule.of(access.https_proxy, access.no_proxy, os.environ).proxy_for(endpoint)
     if proxy:
         return f"through the proxy {redacted_url(proxy)}"
     return "without a proxy"
 
 
-def _ca_bundle(kube: Kube, namespace: str, access: HubAccess) -> str:
+def _ca_bundle(kube: Kube, namespace: str, access: SourceAccess) -> str:
     name = access.ca_bundle_config_map
     if not name:
         return ""

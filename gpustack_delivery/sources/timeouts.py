@@ -1,13 +1,13 @@
-"""An overall timeout for hub operations, and their cancellation.
+"""An overall timeout for source operations, and their cancellation.
 
 Each request has its own timeout, but a listing makes one request per page or folder. Without an
-overall limit, a slow hub would block a worker thread or leave a Pod waiting without a reason. The
-worker also cancels all operations when it loses its lease, and those in flight when the hub
+overall limit, a slow source would block a worker thread or leave a Pod waiting without a reason.
+The worker also cancels all operations when it loses its lease, and those in flight when the source
 Settings change.
 
 Some operations make one request per selected file, which takes long for hundreds of shards on a
-slow server. While such requests keep being answered, the limit is extended by `HUB_CALL_SECONDS` at
-a time, up to `LONGEST_CALL_SECONDS`.
+slow server. While such requests keep being answered, the limit is extended by `SOURCE_CALL_SECONDS`
+at a time, up to `LONGEST_CALL_SECONDS`.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from gpustack_delivery.net.open_requests import OpenRequest, tracked_by
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import wait_until
 
-HUB_CALL_SECONDS: Final = 300.0
+SOURCE_CALL_SECONDS: Final = 300.0
 LONGEST_CALL_SECONDS: Final = 1800.0
 
 
-class HubCall(OpenRequest):
-    """One hub operation, such as a listing, whose requests share a time limit.
+class SourceCall(OpenRequest):
+    """One source operation, such as a listing, whose requests share a time limit.
 
-    `interrupted` is set if `HubTimeouts.interrupt` aborted it, rather than the time limit.
+    `interrupted` is set if `SourceTimeouts.interrupt` aborted it, rather than the time limit.
     """
 
     interrupted = False
     answered_files = 0
-    granted_seconds = HUB_CALL_SECONDS
+    granted_seconds = SOURCE_CALL_SECONDS
 
     @property
     def too_long(self) -> str:
@@ -43,13 +43,13 @@ class HubCall(OpenRequest):
         return f"the hub did not answer in full within {self.granted_seconds / 60:.0f} minutes"
 
 
-class HubTimeouts:
-    """Aborts hub operations on timeout, on `interrupt` or on `end`; thread-safe."""
+class SourceTimeouts:
+    """Aborts source operations on timeout, on `interrupt` or on `end`; thread-safe."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._changed = threading.Condition()
-        self._open_requests: set[HubCall] = set()
+        self._open_requests: set[SourceCall] = set()
         self._aborted = False
 
     @property
@@ -58,13 +58,13 @@ class HubTimeouts:
         return self._aborted
 
     @contextmanager
-    def hub_call(self) -> Iterator[HubCall]:
+    def source_call(self) -> Iterator[SourceCall]:
         """Track this thread's requests as one operation, and abort them when its time is up.
 
         Raises:
             HostError: the timer thread cannot be started.
         """
-        open_request = HubCall()
+        open_request = SourceCall()
         began = self._clock.monotonic()
         watcher = threading.Thread(
             target=self._watch, args=(open_request, began), name="hub-timeout", daemon=True
@@ -99,7 +99,7 @@ class HubTimeouts:
             self._aborted = True
             self._changed.notify_all()
 
-    def _watch(self, open_request: HubCall, began: float) -> None:
+    def _watch(self, open_request: SourceCall, began: float) -> None:
         def ended() -> bool:
             return self._aborted or open_request not in self._open_requests
 
@@ -111,6 +111,6 @@ class HubTimeouts:
                 if ended() or stuck or open_request.granted_seconds >= LONGEST_CALL_SECONDS:
                     break
                 answered = open_request.answered_files
-                open_request.granted_seconds += HUB_CALL_SECONDS
+                open_request.granted_seconds += SOURCE_CALL_SECONDS
             if open_request in self._open_requests:
                 open_request.abort()

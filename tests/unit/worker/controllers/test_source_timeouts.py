@@ -9,15 +9,15 @@ from contextlib import contextmanager
 import pytest
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.api_types.node_store import HubAccess
+from gpustack_delivery.api_types.node_store import SourceAccess
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.httpd import Request, Response, Server
-from gpustack_delivery.ports import Hub
-from gpustack_delivery.sources.hub_api import for_each
-from gpustack_delivery.sources.hub_timeouts import HUB_CALL_SECONDS, HubTimeouts
-from gpustack_delivery.worker.hubs import open_hub
+from gpustack_delivery.ports import SourceClient
+from gpustack_delivery.sources.api import for_each
+from gpustack_delivery.sources.timeouts import SOURCE_CALL_SECONDS, SourceTimeouts
+from gpustack_delivery.worker.source_clients import open_source_client
 from spec_tests.waiting import eventually
 from tests.unit.fakes import ManualClock
 from tests.unit.worker.controllers.artifact_harness import DAY, HEALTHY, HUB_SOURCE, ArtifactHarness
@@ -36,12 +36,12 @@ class SilentHub(FakeHub):
         self.server = Server(self._handle, name="silent")
 
     @contextmanager
-    def open(self, kind: HubKind, access: HubAccess, ca_pem: str) -> Iterator[Hub]:
+    def open(self, kind: SourceKind, access: SourceAccess, ca_pem: str) -> Iterator[SourceClient]:
         """Open a client of the silent server, or of a working fake hub once `silent` is off."""
         if not self.silent:
             yield self
             return
-        with open_hub(kind, HubAccess(self.server.url), ca_pem) as hub:
+        with open_source_client(kind, SourceAccess(self.server.url), ca_pem) as hub:
             yield hub
 
     def _handle(self, request: Request) -> Response:
@@ -63,11 +63,11 @@ def silent_hub() -> Iterator[SilentHub]:
 
 def test_a_finished_call_leaves_no_watcher_and_shortens_no_later_timeout() -> None:
     clock = ManualClock()
-    timeouts = HubTimeouts(clock)
+    timeouts = SourceTimeouts(clock)
     before = set(threading.enumerate())
     for _ in range(2):
-        with timeouts.hub_call() as call:
-            clock.advance(HUB_CALL_SECONDS - 1)
+        with timeouts.source_call() as call:
+            clock.advance(SOURCE_CALL_SECONDS - 1)
             assert not call.aborted
     assert set(threading.enumerate()) <= before
 
@@ -79,7 +79,7 @@ def test_each_answered_file_extends_the_timeout_up_to_a_limit(periods: int, minu
     A slow server needs more than five minutes for hundreds of shards.
     """
     clock = ManualClock()
-    with HubTimeouts(clock).hub_call() as call:
+    with SourceTimeouts(clock).source_call() as call:
 
         def judged() -> bool:
             return call.aborted or call.granted_seconds > clock.monotonic() - began
@@ -89,16 +89,16 @@ def test_each_answered_file_extends_the_timeout_up_to_a_limit(periods: int, minu
             assert not call.aborted
             answered = [ManifestEntry("shard", 1, "")] if period < periods else []
             for_each(lambda _: None, answered)
-            clock.advance(HUB_CALL_SECONDS)
+            clock.advance(SOURCE_CALL_SECONDS)
             eventually(judged, "the watcher's decision")
         assert call.aborted
         assert call.too_long.endswith(f"within {minutes} minutes")
 
 
 def test_a_call_begun_after_leadership_has_ended_is_aborted_at_once() -> None:
-    timeouts = HubTimeouts(ManualClock())
+    timeouts = SourceTimeouts(ManualClock())
     timeouts.end()
-    with timeouts.hub_call() as call:
+    with timeouts.source_call() as call:
         eventually(lambda: call.aborted, "the abort")
     assert timeouts.aborted
 
@@ -108,7 +108,7 @@ def test_a_query_times_out_after_five_minutes() -> None:
     with silent_hub() as hub, ArtifactHarness(hub=hub) as run:
         run.create()
         assert hub.requested.wait(20)
-        run.advance(HUB_CALL_SECONDS - 1)
+        run.advance(SOURCE_CALL_SECONDS - 1)
         assert run.condition_summary == "Unknown/Resolving"
         run.advance(1)
         outage = "False/SourceUnavailable True/SourceUnavailable"
@@ -144,7 +144,7 @@ def test_new_hub_settings_cancel_hub_requests(
             run.advance(DAY)
         assert hub.requested.wait(20)
         results: list[str] = []
-        monkeypatch.setattr(run.metrics, "hub_queried", results.append)
+        monkeypatch.setattr(run.metrics, "source_queried", results.append)
         hub.silent = False
         set_setting(run.kube, settings.HUGGING_FACE_ENDPOINT, "https://mirror.example")
         run.until(lambda: results and run.condition_summary == HEALTHY)

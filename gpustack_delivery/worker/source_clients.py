@@ -1,4 +1,4 @@
-"""Opens hub clients with the current Settings.
+"""Opens source clients with the current Settings.
 
 Queries are rare, so no connection is kept and a new endpoint, proxy or CA applies at once.
 """
@@ -10,47 +10,49 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from typing import TypeAlias
 
 from gpustack_delivery.api_types.node_store import (
-    HubAccess,
+    SourceAccess,
     ca_bundle_of,
     ca_bundle_problem,
 )
 from gpustack_delivery.api_types.resources import CONFIG_MAPS
-from gpustack_delivery.api_types.sources import HubKind, HubSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.api_types.sources.roles import RoleRequest
-from gpustack_delivery.decisions.node.configuration import hub_access
+from gpustack_delivery.decisions.node.configuration import source_access
 from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.net.rate_limits import RateLimits
 from gpustack_delivery.net.slow_servers import SlowServers
-from gpustack_delivery.ports import Hub, Kube
-from gpustack_delivery.sources.hub_api import named_endpoint
-from gpustack_delivery.sources.hubs import new_hub
+from gpustack_delivery.ports import Kube, SourceClient
+from gpustack_delivery.sources.api import named_endpoint
+from gpustack_delivery.sources.clients import new_client
 from gpustack_delivery.worker.token_services import TokenService, token_service
 
-OpenHub: TypeAlias = Callable[[HubKind, HubAccess, str], AbstractContextManager[Hub]]
-"""Opens a hub client, given the kind, the access settings and extra CA certificates (PEM)."""
+OpenSourceClient: TypeAlias = Callable[
+    [SourceKind, SourceAccess, str], AbstractContextManager[SourceClient]
+]
+"""Opens a source client, given the kind, the access settings and extra CA certificates (PEM)."""
 
 
 @contextmanager
-def open_hub(
-    kind: HubKind,
-    access: HubAccess,
+def open_source_client(
+    kind: SourceKind,
+    access: SourceAccess,
     ca_pem: str,
     rate_limits: RateLimits | None = None,
     slow_servers: SlowServers | None = None,
-) -> Iterator[Hub]:
-    """Open a hub client; `rate_limits` and `slow_servers` hold state that outlives one client.
+) -> Iterator[SourceClient]:
+    """Open a source client; `rate_limits` and `slow_servers` hold state that outlives one client.
 
     Raises:
         ConfigurationError: the access cannot be used.
     """
     with closing(_http(access, ca_pem, rate_limits, slow_servers)) as http:
-        yield new_hub(kind, access, http)
+        yield new_client(kind, access, http)
 
 
 def _http(
-    access: HubAccess,
+    access: SourceAccess,
     ca_pem: str,
     rate_limits: RateLimits | None = None,
     slow_servers: SlowServers | None = None,
@@ -64,39 +66,39 @@ def _http(
     )
 
 
-class Hubs:
-    """Opens clients of hubs and token services, with the current endpoints, proxy and CAs."""
+class SourceClients:
+    """Opens clients of sources and token services, with the current endpoints, proxy and CAs."""
 
     def __init__(
         self,
         kube: Kube,
         namespace: str,
-        values: Callable[[HubKind], Mapping[str, str]],
-        open_client: OpenHub = open_hub,
+        values: Callable[[SourceKind], Mapping[str, str]],
+        open_client: OpenSourceClient = open_source_client,
     ) -> None:
         self._kube = kube
         self._namespace = namespace
         self._values = values
         self._open = open_client
 
-    def open(self, kind: HubKind) -> AbstractContextManager[Hub]:
-        """Open a hub client for one query.
+    def open(self, kind: SourceKind) -> AbstractContextManager[SourceClient]:
+        """Open a source client for one query.
 
         Raises:
             ConfigurationError: a Setting or the CA bundle cannot be used; the message says which.
         """
-        access = hub_access(self._values(kind))
+        access = source_access(self._values(kind))
         return self._open(kind, access, self._ca_bundle(access.ca_bundle_config_map))
 
-    def server_url(self, source: HubSource) -> str:
+    def server_url(self, source: RemoteSource) -> str:
         """Return the URL of a bucket's endpoint or of a registry.
 
         Raises:
             ConfigurationError: as `open`.
             SourceError: the Settings do not list that endpoint or registry.
         """
-        entries = hub_access(self._values(source.hub)).endpoint(source.hub)
-        return named_endpoint(source.hub, entries, source.repository.partition("/")[0]).url
+        entries = source_access(self._values(source.kind)).endpoint(source.kind)
+        return named_endpoint(source.kind, entries, source.repository.partition("/")[0]).url
 
     @contextmanager
     def token_service(self, request: RoleRequest) -> Iterator[TokenService]:
@@ -106,8 +108,8 @@ class Hubs:
             ConfigurationError: as `open`.
             SourceError: the Settings lack its endpoint or token service, or its role is invalid.
         """
-        access = hub_access(self._values(request.hub))
-        named = named_endpoint(request.hub, access.endpoint(request.hub), request.endpoint)
+        access = source_access(self._values(request.kind))
+        named = named_endpoint(request.kind, access.endpoint(request.kind), request.endpoint)
         with closing(_http(access, self._ca_bundle(access.ca_bundle_config_map))) as http:
             yield token_service(http, named, request)
 

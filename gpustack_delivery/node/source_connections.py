@@ -1,36 +1,36 @@
-"""Connects a node to the hubs, with one set of HTTP connections for each version of `spec.hub`."""
+"""Connects a node to the sources, with one HTTP client for each version of `spec.hub`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.api_types.node_store import HubAccess
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.node_store import SourceAccess
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.download.origin import Origin
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.net.rate_limits import RateLimits
 from gpustack_delivery.net.signing import Credential
 from gpustack_delivery.net.slow_servers import SlowServers
-from gpustack_delivery.ports import Clock, Hub
-from gpustack_delivery.sources.hubs import new_hub
+from gpustack_delivery.ports import Clock, SourceClient
+from gpustack_delivery.sources.clients import new_client
 
 
-class HttpHubClient:
-    """The HTTP implementation of `HubClient`, for one configuration of endpoints, proxy and CAs."""
+class HttpSourceConnection:
+    """A `SourceConnection` over HTTP, for one configuration of endpoints, proxy and CAs."""
 
-    def __init__(self, access: HubAccess, http: Http, clock: Clock) -> None:
+    def __init__(self, access: SourceAccess, http: Http, clock: Clock) -> None:
         self._access = access
         self._http = http
         self._clock = clock
 
-    def hub(self, kind: HubKind) -> Hub:
-        """Return the API client for a kind of hub.
+    def client(self, kind: SourceKind) -> SourceClient:
+        """Return the API client for a kind of source.
 
         Raises:
             ConfigurationError: the spec names no usable endpoint of that kind.
         """
-        return new_hub(kind, self._access, self._http)
+        return new_client(kind, self._access, self._http)
 
     def origin(
         self, url_of: Callable[[ManifestEntry], str], credential: Callable[[], Credential]
@@ -43,15 +43,15 @@ class HttpHubClient:
         self._http.close()
 
 
-class HubClientFactory:
-    """Makes hub clients that share their rate limits; satisfies `configuration.Connect`."""
+class SourceConnector:
+    """Makes connections that share their rate limits; satisfies `configuration.Connect`."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._rate_limits = RateLimits(clock)
         self._slow_servers = SlowServers()
 
-    def __call__(self, access: HubAccess, bundle: str) -> HttpHubClient:
+    def __call__(self, access: SourceAccess, bundle: str) -> HttpSourceConnection:
         """Return a client that uses the proxy, the `noProxy` list and the CA bundle of a spec.
 
         Rule: NS-DL-11.
@@ -66,4 +66,4 @@ class HubClientFactory:
             rate_limits=self._rate_limits,
             slow_servers=self._slow_servers,
         )
-        return HttpHubClient(access, http, self._clock)
+        return HttpSourceConnection(access, http, self._clock)

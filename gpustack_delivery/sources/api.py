@@ -1,4 +1,4 @@
-"""Requests, response decoding and errors shared by the hub clients.
+"""Requests, response decoding and errors shared by the source clients.
 
 Nothing is retried here; the caller decides when to retry.
 """
@@ -15,7 +15,7 @@ from typing import Any, Final
 from urllib.parse import quote, unquote, urlsplit
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.causes import (
     AT_CONTENT_HOST,
     Cause,
@@ -48,7 +48,7 @@ from gpustack_delivery.net.redirects import RedirectChain, RedirectRefusedError,
 from gpustack_delivery.net.signing import TOO_LONG, Credential, signer_of
 from gpustack_delivery.net.transport import BodyTooLargeError, is_compressed
 from gpustack_delivery.redaction import Token, quote_server
-from gpustack_delivery.sources.hub_timeouts import HubCall
+from gpustack_delivery.sources.timeouts import SourceCall
 
 _REQUESTS_AT_ONCE: Final = 8
 _NO_HEAD: Final = frozenset({400, 404, 405, 406, 500, 501})
@@ -62,7 +62,7 @@ _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 
 
 def checked_endpoint(endpoint: str) -> str:
-    """Return a hub's endpoint without a trailing slash.
+    """Return a source's endpoint without a trailing slash.
 
     Rule: NS-FR-01.
 
@@ -92,13 +92,13 @@ def call(
     headers: Mapping[str, str] | None = None,
     limit_bytes: int = BODY_LIMIT_BYTES,
 ) -> HttpResponse:
-    """Make one request of a hub's API.
+    """Make one request of a source's API.
 
     Raises:
         SourceError: `SourceUnavailable` for a transport error, `AccessDenied` for a token that is
             not a valid header value.
     """
-    with _as_hub_faults(url):
+    with _as_source_errors(url):
         response = http.call(
             method, url, token=token, follow=follow, headers=headers, limit_bytes=limit_bytes
         )
@@ -113,12 +113,12 @@ def call(
 def post_form(http: Http, url: str, form: bytes) -> HttpResponse:
     """Post a form without following redirects, as it may hold a credential. Raises like `call`."""
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
-    with _as_hub_faults(url):
+    with _as_source_errors(url):
         return http.call("POST", url, headers=headers, follow=False, content=form)
 
 
 @contextmanager
-def _as_hub_faults(url: str) -> Iterator[None]:
+def _as_source_errors(url: str) -> Iterator[None]:
     """Report network errors as `SourceUnavailable`, and credential faults as `AccessDenied`.
 
     Rule: AR-HF-02.
@@ -167,14 +167,14 @@ def for_each(request: Callable[[ManifestEntry], None], files: Sequence[ManifestE
             except SourceError as fault:
                 fault.path = entry.path
                 raise
-        if isinstance(operation, HubCall):
+        if isinstance(operation, SourceCall):
             with counting:
                 operation.answered_files += 1
 
     in_parallel(tracked, files, threads=_REQUESTS_AT_ONCE)
 
 
-def named_endpoint(kind: HubKind, endpoints: str, name: str) -> NamedEndpoint:
+def named_endpoint(kind: SourceKind, endpoints: str, name: str) -> NamedEndpoint:
     """Return the S3 endpoint or registry of this name from `endpoints`, a Setting's value.
 
     Raises:
@@ -244,7 +244,7 @@ def read_first_byte(
     Args:
         refusal: turns a response other than 200 or 206 into a fault.
     """
-    with _as_hub_faults(url):
+    with _as_source_errors(url):
         for headers in (_FIRST_BYTE, _PLAIN):
             response = http.call(
                 "GET",

@@ -15,7 +15,7 @@ from typing import Final
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.api_types.patterns import FileSelection
-from gpustack_delivery.api_types.sources import HubSource
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.artifacts.contents import describe_contents, describe_omitted
 from gpustack_delivery.decisions.artifacts.duplicate_weights import describe_weights
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
@@ -28,7 +28,7 @@ from gpustack_delivery.decisions.artifacts.outcomes import (
 from gpustack_delivery.decisions.artifacts.proofs import files_to_prove
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, compare
 from gpustack_delivery.errors import ResolutionReason, SourceError
-from gpustack_delivery.ports import Hub
+from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.checksums import SIGNATURE, check_complete
 from gpustack_delivery.worker.signatures import ListedRevision, SignatureCheck
@@ -47,7 +47,7 @@ _CHANGED: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class HubQuery:
+class SourceQuery:
     """One resolution or revalidation of an artifact at its source, with the credential to use.
 
     Args:
@@ -58,7 +58,7 @@ class HubQuery:
     """
 
     artifact: ModelArtifact
-    source: HubSource
+    source: RemoteSource
     token: Token | None
     check: SignatureCheck | None
     now: float
@@ -67,7 +67,7 @@ class HubQuery:
     secret_version: str = ""
     after_change: bool = False
 
-    def run(self, hub: Hub, action: ResolutionAction) -> Outcome:
+    def run(self, client: SourceClient, action: ResolutionAction) -> Outcome:
         """Resolve or revalidate the artifact at its source.
 
         Revalidating at a model hub normally takes one probe, a HEAD request for a file at the
@@ -81,62 +81,66 @@ class HubQuery:
         resolved = self.artifact.status.resolved
         source = self.source
         if resolved is None or not resolved.revision:
-            return self._list(hub, "")
+            return self._list(client, "")
         try:
-            if source.hub.record.overwritten:
-                return self._list_bucket_again(hub, resolved.revision)
-            if action is not ResolutionAction.PROBE or not source.hub.record.is_model_hub:
-                return self._list(hub, resolved.revision)
-            hub.probe(source.repository, resolved.revision, self.token, self.artifact.spec.patterns)
+            if source.kind.record.overwritten:
+                return self._list_bucket_again(client, resolved.revision)
+            if action is not ResolutionAction.PROBE or not source.kind.is_model_hub:
+                return self._list(client, resolved.revision)
+            client.probe(
+                source.repository, resolved.revision, self.token, self.artifact.spec.patterns
+            )
             if self.check is not None:
-                return self._list(hub, resolved.revision)
+                return self._list(client, resolved.revision)
         except SourceError as fault:
             gone = fault.reason is ResolutionReason.REVISION_NOT_FOUND
-            if not gone or source.revision == resolved.revision or source.hub.record.overwritten:
+            if not gone or source.revision == resolved.revision or source.kind.record.overwritten:
                 raise
             # The commit is gone. If the repository's history was squashed, the same files exist at
             # a new commit and nobody has lost access, so look for them there.
-            anew = self._moved(hub, resolved.revision)
+            anew = self._moved(client, resolved.revision)
             if anew is None:
                 raise
             return anew
         return StepSuccess()
 
-    def _moved(self, hub: Hub, old: str) -> ResolvedRevision | None:
+    def _moved(self, client: SourceClient, old: str) -> ResolvedRevision | None:
         """Look for the same files at the branch's or tag's new commit, after `old` has vanished.
 
         Returns that commit's listing if it has the artifact's digest, and otherwise None.
         """
         try:
-            anew = self._list(hub, "")
+            anew = self._list(client, "")
         except SourceError as fault:
             if fault.reason not in _DELETED:
                 raise
             return None
         if not isinstance(anew, ResolvedRevision) or anew.revision == old:
             return None
-        hub.probe(self.source.repository, anew.revision, self.token, self.artifact.spec.patterns)
+        client.probe(self.source.repository, anew.revision, self.token, self.artifact.spec.patterns)
         return anew
 
-    def _list_bucket_again(self, hub: Hub, commit: str) -> Outcome:
+    def _list_bucket_again(self, client: SourceClient, commit: str) -> Outcome:
         """List a bucket again, and tell changed content from deleted or forbidden content."""
         try:
-            outcome = self._list(hub, commit)
+            outcome = self._list(client, commit)
         except SourceError as fault:
             if fault.reason not in _DIFFERENT:
                 raise
             outcome = StepFailure(fault.reason, str(fault))
         if not (isinstance(outcome, StepFailure) and outcome.reason in _DIFFERENT):
             return outcome
-        present = hub.list_present(self.source.repository, self.token, self.artifact.spec.patterns)
+        present = client.list_present(
+            self.source.repository, self.token, self.artifact.spec.patterns
+        )
         if not present:
             return StepFailure(ResolutionReason.REVISION_NOT_FOUND, f"{_GONE}: {outcome.message}")
         # A tenant can cause a difference by editing the checksum file. Access is still proved, so
         # that this cannot be used to hide a refusal.
-        self._prove(hub, commit, present, known=True)
+        self._prove(client, commit, present, known=True)
         return StepFailure(ResolutionReason.SOURCE_CHANGED, _CHANGED.format(outcome.message))
 
-    def _list(self, hub: Hub, known: str) -> Outcome:
+    def _list(self, client: SourceClient, known: str) -> Outcome:
         """List a commit, apply the patterns, and compute the manifest.
 
         `known` is the commit that the artifact has already resolved to. If it is "", the spec's
@@ -147,10 +151,10 @@ class HubQuery:
         source = self.source
         patterns = self.artifact.spec.patterns
         token = self.token
-        commit = known or hub.resolve(source.repository, source.revision, token)
+        commit = known or client.resolve(source.repository, source.revision, token)
         also = {SIGNATURE} if self.check else ()
         selection = FileSelection(patterns, also=also)
-        listed = hub.list_tree(source.repository, commit, token, selection)
+        listed = client.list_tree(source.repository, commit, token, selection)
         kept = patterns.filter(listed)
         omitted = describe_omitted(selection.omitted)
         warnings = _join(omitted, describe_patterns(patterns, selection.paths))
@@ -164,7 +168,7 @@ class HubQuery:
         # later are not part of the artifact.
         if not known:
             check_complete(selection.unlisted)
-        if not source.hub.record.is_model_hub:
+        if not source.kind.is_model_hub:
             warnings = _join(warnings, describe_contents(kept, selection.unlisted))
         manifest = Manifest.of(kept)
         listing = ResolvedRevision(
@@ -176,40 +180,42 @@ class HubQuery:
         if self.check is not None:
             moving = self._moving(commit) if known else ""
             revision = ListedRevision(
-                hub, source.repository, commit, token, listed, patterns, selection.paths, moving
+                client, source.repository, commit, token, listed, patterns, selection.paths, moving
             )
             listing = replace(listing, signers=self.check.signers_of(revision))
-        self._prove(hub, commit, manifest.entries, known=bool(known))
+        self._prove(client, commit, manifest.entries, known=bool(known))
         # The weights' shard index is read last, so that a failure cannot change the outcome.
-        read = partial(hub.read_file, source.repository, commit, token=token)
+        read = partial(client.read_file, source.repository, commit, token=token)
         of_weights = describe_weights(kept, patterns, read)
         return replace(listing, warnings=_join(warnings, of_weights))
 
     def _moving(self, commit: str) -> str:
         """Return the branch or tag on which a newer signature may appear; "" for a bucket."""
-        default = self.source.hub.default_revision
+        default = self.source.kind.default_revision
         if self.source.revision == commit or not default:
             return default
         return self.source.revision
 
-    def _prove(self, hub: Hub, commit: str, files: Sequence[ManifestEntry], *, known: bool) -> None:
+    def _prove(
+        self, client: SourceClient, commit: str, files: Sequence[ManifestEntry], *, known: bool
+    ) -> None:
         """Check that the credential can read the files, and not only list them.
 
         `known` means that the artifact has resolved before, so checking some files may be enough.
         """
-        record = self.source.hub.record
+        record = self.source.kind.record
         status = self.artifact.status
-        if not record.is_model_hub:
+        if not self.source.kind.is_model_hub:
             refused = [entry for entry in files if entry.path == self.refused_path]
             if refused:
-                hub.prove(self.source.repository, commit, refused, self.token)
+                client.prove(self.source.repository, commit, refused, self.token)
             if known:
                 interval = self.interval_seconds if record.overwritten else 0.0
                 files = files_to_prove(files, status, self.now, interval)
         elif known and self.token is None and status.is_resolved:
             # A model hub has served these files anonymously, so they are public.
             return
-        hub.prove(self.source.repository, commit, files, self.token)
+        client.prove(self.source.repository, commit, files, self.token)
 
 
 def _join(*messages: str | None) -> str:

@@ -1,4 +1,4 @@
-"""The hub for buckets and containers: a checksum file gives the digests, and a listing the sizes.
+"""The client for buckets and containers: a checksum file gives digests, and a listing sizes.
 
 Anyone who can write to a bucket can claim any SHA-256, so such a claim must never give access to a
 cached file. Each digest is therefore scoped to the endpoint, the bucket and the object's ETag, and
@@ -18,14 +18,21 @@ from typing import Final
 
 from gpustack_delivery.api_types.manifest import ManifestEntry, scoped_digest
 from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
-from gpustack_delivery.api_types.sources import HubKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.buckets import Folder
 from gpustack_delivery.causes import Cause, is_web_page
 from gpustack_delivery.decisions.refusals import s3_error_code
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
-from gpustack_delivery.ports import Hub, Signer
+from gpustack_delivery.ports import Signer, SourceClient
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.sources.api import (
+    for_each,
+    invalid,
+    named_endpoint,
+    no_proof,
+    within_limit,
+)
 from gpustack_delivery.sources.buckets.azure import AzureFolder
 from gpustack_delivery.sources.buckets.folder import BucketFolder
 from gpustack_delivery.sources.buckets.s3 import S3Folder
@@ -40,17 +47,10 @@ from gpustack_delivery.sources.checksums import (
     read_checksums,
     stored_path,
 )
-from gpustack_delivery.sources.hub_api import (
-    for_each,
-    invalid,
-    named_endpoint,
-    no_proof,
-    within_limit,
-)
 
-_CLIENTS: Final[Mapping[HubKind, type[S3Folder | AzureFolder]]] = {
-    HubKind.S3: S3Folder,
-    HubKind.AZURE_BLOB: AzureFolder,
+_CLIENTS: Final[Mapping[SourceKind, type[S3Folder | AzureFolder]]] = {
+    SourceKind.S3: S3Folder,
+    SourceKind.AZURE_BLOB: AzureFolder,
 }
 _PAGE: Final = 1000
 _CONCLUSIVE_REASONS: Final = frozenset(
@@ -58,8 +58,8 @@ _CONCLUSIVE_REASONS: Final = frozenset(
 )
 
 
-class Buckets(Hub):
-    """`ports.Hub` for S3 and for Azure Blob Storage; thread-safe.
+class Buckets(SourceClient):
+    """`ports.SourceClient` for S3 and for Azure Blob Storage; thread-safe.
 
     Args:
         endpoints: the value of the Setting that lists the allowed endpoints or accounts.
@@ -67,7 +67,7 @@ class Buckets(Hub):
         kind: a kind of source that has a `layout`.
     """
 
-    def __init__(self, endpoints: str, http: Http, kind: HubKind = HubKind.S3) -> None:
+    def __init__(self, endpoints: str, http: Http, kind: SourceKind = SourceKind.S3) -> None:
         assert kind.record.layout  # noqa: S101 - for mypy
         self._kind = kind
         self._layout = kind.record.layout
