@@ -32,7 +32,7 @@ CACHE_MOVED: Final = "CacheMoved"
 MODELS_DAMAGED: Final = "ModelsDamaged"
 NOTHING_MOUNTS: Final = "nothing new is mounted or downloaded"
 """How the message of `Ready=False` begins if the cache has failed, and not the configuration."""
-COUNTS_UNTIL_ANNOTATION: Final = "worker.gpustack.ai/counts-until"
+AVAILABLE_UNTIL_ANNOTATION: Final = "worker.gpustack.ai/counts-until"  # a stored key, so it stays
 OUT_OF_SERVICE_ANNOTATION: Final = "worker.gpustack.ai/out-of-service"
 ZONE_LABEL: Final = "topology.kubernetes.io/zone"
 """The worker copies this label from a Node to its NodeModelStore, as plugins may not read Nodes."""
@@ -208,12 +208,12 @@ class OutageRecord:
     """The worker's record, in a NodeModelStore's annotations, that a node or its plugin is down.
 
     Attributes:
-        counts_until: the end of the grace period in which the node's models count as available.
+        available_until: the end of the grace period in which the node is still available.
         out_of_service: the cause, once the leader has seen that period end. A reader whose clock
             is behind then still agrees with it.
     """
 
-    counts_until: float | None = None
+    available_until: float | None = None
     out_of_service: str = ""
 
     @classmethod
@@ -221,14 +221,14 @@ class OutageRecord:
         """Read a whole object's annotations. A malformed record counts as none."""
         annotations = (body.get("metadata") or {}).get("annotations") or {}
         with suppress(ValueError):
-            until = optional_time(annotations.get(COUNTS_UNTIL_ANNOTATION))
+            until = optional_time(annotations.get(AVAILABLE_UNTIL_ANNOTATION))
             return cls(until, annotations.get(OUT_OF_SERVICE_ANNOTATION, ""))
         return cls()
 
     def to_annotations(self) -> Json:
         """Return the annotations for a merge patch, which removes those that are None."""
         return {
-            COUNTS_UNTIL_ANNOTATION: write_optional_time(self.counts_until),
+            AVAILABLE_UNTIL_ANNOTATION: write_optional_time(self.available_until),
             OUT_OF_SERVICE_ANNOTATION: self.out_of_service or None,
         }
 

@@ -148,7 +148,7 @@ def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
         plugins = objects.plugins
     by_name = {store.metadata.name: store for store in stores}
     judged = judge_nodes(by_name, registered, down, plugins, SystemClock().now())
-    return {name for name, health in judged.items() if not health.counts}
+    return {name for name, health in judged.items() if not health.available}
 
 
 def _is_unused(copy: NodeCopy) -> bool:

@@ -1,8 +1,8 @@
 """Decides whether nodes and artifacts are healthy.
 
-A node *counts* if the models that it reports are treated as available. Only `judge_node` decides
-that, so placement, artifacts' statuses, progress, prefetches, `models`, `doctor` and the metrics
-all agree. `tests/repository/test_one_judge.py` lists every reader of a node's models.
+A node is *available* if Pods can be expected to mount the models that it reports. Only `judge_node`
+decides that, so placement, artifacts' statuses, progress, prefetches, `models`, `doctor` and the
+metrics all agree. `tests/repository/test_one_judge.py` lists every reader of a node's models.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _STORE_UNREADY: Final = "its NodeModelStore is not ready"
 RESTART_SECONDS: Final = 180.0
 """How long a node may take to get a working plugin, which includes pulling the image."""
 UNREADY_SECONDS: Final = 60.0
-"""How long a plugin that was working, or its cache, may fail before the node stops counting."""
+"""How long a plugin that was working, or its cache, may fail before the node is unavailable."""
 
 
 class NodeState(StrEnum):
@@ -56,13 +56,13 @@ class NodeState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
-    """A node's state, and whether the models that it reports are treated as available.
+    """A node's state, and whether it is available.
 
     Attributes:
         why: why the state is not Ready. It may quote the plugin, so it is not for tenants.
         outage: why the node mounts nothing or its report is stale, also during the grace period.
-        counts: whether the node's models count.
-        counts_until: the end of the grace period, if there is an outage.
+        available: whether the models that the node reports can be relied on.
+        available_until: the end of the grace period, if there is an outage.
         since: when the state began, as far as an object says.
         list_full: whether the node's status has no place for another unused model.
     """
@@ -70,8 +70,8 @@ class NodeHealth:
     state: NodeState
     why: str = ""
     outage: str | None = None
-    counts: bool = True
-    counts_until: float = field(default=inf, compare=False)
+    available: bool = True
+    available_until: float = field(default=inf, compare=False)
     since: float | None = field(default=None, compare=False)
     list_full: bool = field(default=False, compare=False)
 
@@ -79,9 +79,9 @@ class NodeHealth:
     def trouble(self) -> str | None:
         """Return why the node gets no new model, in words for tenants, or None.
 
-        A node with an invalid configuration downloads nothing, but counts: its copies still mount.
+        A node with an invalid configuration downloads nothing, but is available: its copies mount.
         """
-        if not self.counts:
+        if not self.available:
             return self.outage
         if self.state is NodeState.NOT_READY and not self.outage:
             return _STORE_UNREADY
@@ -92,9 +92,9 @@ class NodeHealth:
         """Return the record of the outage that the leader stores on the NodeModelStore."""
         if not self.outage:
             return OutageRecord()
-        if self.counts:
-            return OutageRecord(int(self.counts_until))
-        return OutageRecord(int(self.counts_until), self.outage)
+        if self.available:
+            return OutageRecord(int(self.available_until))
+        return OutageRecord(int(self.available_until), self.outage)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,10 +159,10 @@ def unready_plugins(pods: Collection[PluginPod]) -> set[str]:
 
 
 def judge_node(evidence: NodeEvidence, now: float) -> NodeHealth:
-    """Return a node's health, and whether its models count.
+    """Return a node's health, and whether it is available.
 
-    A NodeModelStore outlives its plugin and keeps the last report. So the report counts only while
-    the node is up, the driver is registered, and the plugin's Pod and its cache work. A grace
+    A NodeModelStore outlives its plugin and keeps the last report. So a node is available only
+    while it is up, the driver is registered, and the plugin's Pod and its cache work. A grace
     period keeps a rollout from changing any status.
     """
     store = evidence.store
@@ -184,7 +184,9 @@ def judge_node(evidence: NodeEvidence, now: float) -> NodeHealth:
     elif health.state is not NodeState.NOT_READY:  # otherwise the plugin has said more
         health = NodeHealth(NodeState.NOT_REPORTING, outage)
     ended = now >= until or bool(store and store.outage.out_of_service)
-    return replace(health, outage=outage, counts=not ended, counts_until=until, list_full=list_full)
+    return replace(
+        health, outage=outage, available=not ended, available_until=until, list_full=list_full
+    )
 
 
 def mountable_models(store: NodeModelStore) -> list[ModelEntry]:
@@ -198,7 +200,7 @@ def mountable_models(store: NodeModelStore) -> list[ModelEntry]:
     conditions = store.status.conditions
     damaged = find(conditions, MODELS_DAMAGED)
     works = holds(conditions, READY) and not (damaged and damaged.status == UNKNOWN)
-    if not (works and judge_node(NodeEvidence(store), now=inf).counts):
+    if not (works and judge_node(NodeEvidence(store), now=inf).available):
         return []
     return [entry for entry in store.status.models if entry.state is ModelState.READY]
 
@@ -256,13 +258,13 @@ def _stored_outage(store: NodeModelStore, *, sees_all: bool) -> str | None:
     """
     if reports_cache_failure(store.status):
         return CACHE_FAILED
-    if sees_all or store.outage.counts_until is None:
+    if sees_all or store.outage.available_until is None:
         return None
     return store.outage.out_of_service or _RESTARTING
 
 
 def _end_of_grace(evidence: NodeEvidence, outage: str, now: float) -> float:
-    """Return when the models of a node with an outage stop counting as available.
+    """Return when a node with an outage becomes unavailable.
 
     That is the earliest deadline in the evidence, or else `now`. The leading worker's record is one
     of them, so a Pod that is replaced again and again gains no time.
@@ -272,8 +274,8 @@ def _end_of_grace(evidence: NodeEvidence, outage: str, now: float) -> float:
     if store is None and now < joining_until:
         return joining_until  # a new node is not even ready at first
     ends = []
-    if store is not None and store.outage.counts_until is not None:
-        ends.append(store.outage.counts_until)
+    if store is not None and store.outage.available_until is not None:
+        ends.append(store.outage.available_until)
     if outage == NODE_DOWN:
         ends.append(now)  # Kubernetes has already waited
     if store is not None and outage == CACHE_FAILED:

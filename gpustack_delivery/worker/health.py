@@ -65,7 +65,7 @@ class Health:
         states: Counter[NodeState] = Counter()
         for _, name in informers.node_stores.items().keys() | registered:
             health = self._nodes.health(name)
-            if health.state is NodeState.READY or (health.outage and health.counts):
+            if health.state is NodeState.READY or (health.outage and health.available):
                 states[NodeState.READY] += 1
             elif health.since is None or now - health.since >= SETTLING_SECONDS:
                 states[health.state] += 1

@@ -83,9 +83,9 @@ class NodeJudge(Reconciler):
         """Update a NodeModelStore's outage annotations; requeue it for its grace period's end."""
         _, name = key
         store, health = self._update(name)
-        if health.counts and health.counts_until < inf:
+        if health.available and health.available_until < inf:
             # This is scheduled first, so that a failing write does not delay it.
-            self._controller.enqueue(key, health.counts_until - self._clock.now())
+            self._controller.enqueue(key, health.available_until - self._clock.now())
         if store is not None and store.outage != health.record:
             metadata = {
                 # A stale cache must not move the end of a grace period.
@@ -114,7 +114,7 @@ class NodeJudge(Reconciler):
     def _judge(self, name: str, store: NodeModelStore | None) -> NodeHealth:
         informers = self._informers
         now = self._clock.now()
-        if store is not None and store.outage.counts_until is None:
+        if store is not None and store.outage.available_until is None:
             # If the node has an outage, then it has just begun, and this record will be written.
             store = replace(store, outage=OutageRecord(int(now + RESTART_SECONDS)))
         node = informers.nodes.get(name)
@@ -131,4 +131,4 @@ class NodeJudge(Reconciler):
 
 
 def _announced(health: NodeHealth) -> tuple[bool, str | None, bool]:
-    return health.counts, health.trouble, health.list_full
+    return health.available, health.trouble, health.list_full

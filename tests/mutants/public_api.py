@@ -86,7 +86,7 @@ def shows_the_stored_version(patch: Patch) -> None:
 
 @breaks("VW-RES-02")
 def prints_the_crds_columns(patch: Patch) -> None:
-    patch.setattr(models, "layouts", lambda _node_counts: {})
+    patch.setattr(models, "layouts", lambda _is_available: {})
 
 
 @breaks("NS-MET-09")

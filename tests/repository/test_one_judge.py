@@ -20,10 +20,10 @@ REPORTING: Final = {"decisions.node.reporting", "api_types.node_store"}
 JUDGED: Final = {
     "decisions.health.mountable_models": "judge_node",
     "decisions.inventory._copies_by_digest": "out_of_service",
-    "worker.controllers.artifacts._counted": "counts",
+    "worker.controllers.artifacts._counted": "available",
     "worker.controllers.prefetches._gather": "health",
-    "worker.public_api.progress._entries": "counts",
-    "worker.public_api.tables._node_store": "node_counts",
+    "worker.public_api.progress._entries": "is_available",
+    "worker.public_api.tables._node_store": "is_available",
 }
 """The functions that ask whether a node has a model, each with the name that brings the verdict."""
 OTHER_QUESTIONS: Final = {
@@ -67,7 +67,7 @@ def readers(source: SourceFile) -> Iterator[tuple[str, set[str]]]:
                 yield f"{module}.{function.name}", names
 
 
-def test_every_reader_of_a_nodes_models_asks_whether_the_node_counts() -> None:
+def test_every_reader_of_a_nodes_models_asks_whether_the_node_is_available() -> None:
     found = dict(reader for source in sources("gpustack_delivery") for reader in readers(source))
     assert found.keys() == JUDGED.keys() | OTHER_QUESTIONS.keys()
     assert [name for name, verdict in JUDGED.items() if verdict not in found[name]] == []

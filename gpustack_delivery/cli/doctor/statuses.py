@@ -96,8 +96,10 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[ProblemError | 
 
 def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> ProblemError:
     message = f"{named(names)}: {health.why}"
-    if health.outage and health.counts and health.state is not NodeState.NOT_READY:
-        remedy = "the plugin may be restarting, so its models still count; look again in 3 minutes"
+    if health.outage and health.available and health.state is not NodeState.NOT_READY:
+        remedy = (
+            "the plugin may be restarting, so its node stays available; look again in 3 minutes"
+        )
         return NoticeError(message, remedy)
     if health.state is NodeState.PLUGIN_GONE:
         return ProblemError(

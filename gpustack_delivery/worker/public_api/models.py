@@ -53,9 +53,9 @@ class ModelsApi:
         self,
         forwarder: ApiForwarder,
         clock: Clock,
-        node_counts: Callable[[str], bool] = lambda _node: True,
+        is_available: Callable[[str], bool] = lambda _node: True,
     ) -> None:
-        self._layouts = layouts(node_counts)
+        self._layouts = layouts(is_available)
         self._forwarder = forwarder
         self._clock = clock
 

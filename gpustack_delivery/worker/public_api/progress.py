@@ -93,10 +93,10 @@ class ProgressApi:
         """Return whether both informers have synced."""
         return self._stores.synced and self._pods.synced
 
-    def counts(self, node: str) -> bool:
-        """Return whether to count a node's models: False if it is known to be out of service."""
+    def is_available(self, node: str) -> bool:
+        """Return False if a node is known to be out of service."""
         # The leader's outage annotations suffice, so a replica need not watch Nodes and CSINodes.
-        return judge_node(NodeEvidence(self._stores.get(node)), self._clock.now()).counts
+        return judge_node(NodeEvidence(self._stores.get(node)), self._clock.now()).available
 
     def progress(self, namespace: str, name: str) -> Json:
         """Compute an artifact's progress for one request, without storing anything.
@@ -137,7 +137,7 @@ class ProgressApi:
             node: entry
             for (_, node), store in self._stores.items().items()
             for entry in store.status.models
-            if entry.digest == digest and self.counts(node)
+            if entry.digest == digest and self.is_available(node)
         }
 
     def _live(self, digest: str, entries: Mapping[str, ModelEntry]) -> dict[str, int]:

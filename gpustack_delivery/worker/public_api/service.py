@@ -87,7 +87,7 @@ class PublicApi:
         self._access = AccessReviewer(forwarder)
         self._openapi = OpenApi(forwarder, clock)
         self._progress = ProgressApi(kube, forwarder, clock, plugins, options.namespace)
-        self._models = ModelsApi(forwarder, clock, self._progress.counts)
+        self._models = ModelsApi(forwarder, clock, self._progress.is_available)
         store = SettingsStore(
             kube, options.namespace, options.environment, options.webhook_configuration
         )

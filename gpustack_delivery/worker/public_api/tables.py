@@ -177,7 +177,7 @@ def _source(source: Mapping[str, Any]) -> str:
 
 
 def _node_store(
-    body: Mapping[str, Any], node_counts: Callable[[str], bool] = lambda _node: True
+    body: Mapping[str, Any], is_available: Callable[[str], bool] = lambda _node: True
 ) -> list[Any]:
     """Return a NodeModelStore's cells, in the order of its columns in `LAYOUTS`.
 
@@ -188,7 +188,7 @@ def _node_store(
     used = _UNKNOWN if percent is None else f"{percent}%"
     states = [entry.get("state") for entry in status.get("models") or ()]
     ready = _condition(status, "Ready")
-    if ready == "True" and not node_counts(_object_name(body)):
+    if ready == "True" and not is_available(_object_name(body)):
         ready = "Unknown"
     return [
         _object_name(body),
@@ -249,10 +249,10 @@ LAYOUTS: Final[Mapping[str, TableLayout]] = {
 }
 
 
-def layouts(node_counts: Callable[[str], bool]) -> Mapping[str, TableLayout]:
+def layouts(is_available: Callable[[str], bool]) -> Mapping[str, TableLayout]:
     """Return the table layouts by resource plural; an out-of-service node shows Ready as Unknown.
 
     A NodeModelStore keeps its last report when its node or its plugin is gone.
     """
-    cells = partial(_node_store, node_counts=node_counts)
+    cells = partial(_node_store, is_available=is_available)
     return {**LAYOUTS, "nodemodelstores": replace(LAYOUTS["nodemodelstores"], cells=cells)}

@@ -189,7 +189,7 @@ class WarmNode:
             "progress": progress.get("ready"),
             "prefetch": prefetch["status"].get("readyNodes"),
             "models": listed["nodeCounts"]["ready"] or listed["nodes"][0]["state"] != "Unknown",
-            "doctor": "node-a" not in nodes or "still count" in nodes,
+            "doctor": "node-a" not in nodes or "stays available" in nodes,
             "metric": b'gpustack_worker_nodes{state="Ready"} 1.0' in worker._metrics.render(),
         }
         return {name for name, count in counts.items() if count}
@@ -223,7 +223,7 @@ def warm() -> Iterator[WarmNode]:
 def test_a_node_stops_counting_as_ready_only_during_a_long_api_outage(
     warm: WarmNode, capsys: Capture, fault: str, *, cut_off: bool
 ) -> None:
-    """A node that is cut off from the API server for five minutes no longer counts as ready.
+    """A node that is cut off from the API server for five minutes is no longer available.
 
     An outage of 90 seconds, throttling and a flapping link change nothing.
     """
