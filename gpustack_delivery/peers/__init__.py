@@ -2,7 +2,7 @@
 
 A node that has published a tree is *ready*. Nodes that download the same tree at the same time form
 a *chain*, in which each reads from the one before it. Only the first, the chain's *root*, reads
-from ready nodes or from the hub. `decisions.chain` has the rules for this, and this package does
+from ready nodes or from the origin. `decisions.chain` has the rules for this, and this package does
 the I/O.
 
 Peers are not trusted with content. A listing must hash to the requested digest, and every file must
@@ -21,10 +21,10 @@ Serving:
 Downloading:
 
     steering          the loop that chooses one attempt's sources
-    watchdog          sends that attempt to the hub if its peers cost it too much time
+    watchdog          sends that attempt to the origin if its peers cost it too much time
     neighbours        what that attempt knows about the other nodes
     reports           requests their progress, and notices when one of them falls silent
-    shared_files      the files of each share that a helper may download from the hub
+    shared_files      the files of each share that a helper may download from the origin
     other_trees       finds unchanged files in other nodes' other trees
     directory         looks up the nodes, and the trees that they hold
     client            sends the requests to other nodes

@@ -327,8 +327,8 @@ def _urls(pods: Iterable[PluginPod], own_node: str) -> dict[str, str]:
     """Return the URL of each node whose plugin Pod is ready and declares the peer port.
 
     Just after a long outage of the API server, all plugins are still unready, and every node would
-    go to the hub. So readiness is ignored if this node's own Pod, which can evidently list, lacks
-    it, or if most of a large fleet does.
+    go to the origin. So readiness is ignored if this node's own Pod, which can evidently list,
+    lacks it, or if most of a large fleet does.
     """
     serving = [pod for pod in pods if pod.peer_address and pod.node]
     unready = [pod.node for pod in serving if not pod.ready]

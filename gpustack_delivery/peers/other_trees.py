@@ -1,14 +1,14 @@
 """Finds missing files in other nodes' trees of other digests, such as an earlier revision.
 
-Only a node that reads from the hub does this. The nodes that follow it get the files from it.
+Only a node that reads from the origin does this. The nodes that follow it get the files from it.
 
 1. `find` fetches the listings of at most `COMPARED_TREES` other trees, the closest in size first.
    It matches their files by digest and size, except those that are no larger than a sample.
 2. `prove` checks access to each match, as `download.reuse` does for local files. The artifact's own
-   hub must send a random range of the file to the artifact's credential, and the peer's file must
-   have the same bytes there.
-3. `sources` offers the proved files to the transfer, which verifies them like any others. The hub
-   is asked for such a file only if no usable peer is left for it, or during a speed probe.
+   origin must send a random range of the file to the artifact's credential, and the peer's file
+   must have the same bytes there.
+3. `sources` offers the proved files to the transfer, which verifies them like any others. The
+   origin is asked for such a file only if no usable peer is left for it, or during a speed probe.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class OtherTrees:
         return {entry.path for entry in self._found}
 
     def prove(self, sample: Sample) -> None:
-        """Add peers as sources for the files from `find` that the hub also lets this node read."""
+        """Add peers as sources for the files from `find` that the origin lets this node read."""
         proofs = AccessProofs(sample)
         proved = set()
 
@@ -110,7 +110,7 @@ class OtherTrees:
         ]
 
     def drop(self, failed: PeerSource) -> None:
-        """Remove a failed source. Other holders of its tree, or the hub, then send its files."""
+        """Remove a failed source. Other holders of its tree, or the origin, then send its files."""
         self._sources = [source for source in self._sources if source is not failed]
 
     def _holders(self, digest: str) -> dict[str, str]:
@@ -128,7 +128,7 @@ class OtherTrees:
         return []
 
     def _is_proved(self, proofs: AccessProofs, entry: ManifestEntry) -> bool:
-        """Return whether the hub and a holder of the file agree on a random range of it."""
+        """Return whether the origin and a holder of the file agree on a random range of it."""
         proof = proofs.of(entry)
         if proof is None:
             return False

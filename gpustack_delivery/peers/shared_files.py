@@ -9,7 +9,7 @@ from gpustack_delivery.store.ingest import Ingest
 
 
 class SharedFiles:
-    """Splits a download's files into numbered groups (shares) for peers to fetch from the hub.
+    """Splits a download's files into numbered groups (shares) for peers to fetch from the origin.
 
     Only the attempt's thread may call it.
     """
@@ -30,13 +30,13 @@ class SharedFiles:
         return missing
 
     def lease(self, share: int | None) -> Lease | None:
-        """Build a request that a peer fetch a group of files from the hub; None for no `share`."""
+        """Build a request that a peer fetch some files from the origin; None for no `share`."""
         if share is None:
             return None
         return Lease(share, self.missing()[share])
 
     def withheld_by(self, lease: Lease, read_ahead_bytes: int) -> frozenset[str]:
-        """Return the paths that this node must not fetch from the hub while it helps a peer.
+        """Return the paths that this node must not fetch from the origin while it helps a peer.
 
         These are the files that `lease` does not ask for, or all files if `may_fetch` says no.
         """

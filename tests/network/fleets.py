@@ -1,7 +1,7 @@
 """Simulated fleets as clouds have them: uneven, started over minutes, with deaths and with zones.
 
-A node gets 0.64 GB/s from the hub and has a link of 2 GB/s, as with the chart's defaults on 25
-Gbit/s. The hub has no limit in all, which flatters downloading alone.
+A node gets 0.64 GB/s from the origin and has a link of 2 GB/s, as with the chart's defaults on 25
+Gbit/s. The origin has no limit in all, which flatters downloading alone.
 
 The rules may be tuned with `TUNING_SEEDS`. Leave `RESERVED_SEEDS` to `make bench`, which shows
 whether the tuning holds for fleets that nobody has looked at.
@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from gpustack_delivery.decisions.chain.state import HOP_SECONDS
 from tests.unit.decisions.chain.fleet_simulation import LINK, Fleet
 
-HUB_RATE: Final = 0.64e9
+ORIGIN_RATE: Final = 0.64e9
 LINK_RATE: Final = 2e9
 TUNING_SEEDS: Final = (1, 2)
 RESERVED_SEEDS: Final = (101, 102, 103)
@@ -29,7 +29,7 @@ class Outcome(NamedTuple):
     Attributes:
         median: the time of the median node, divided by that of the median node downloading alone.
         slowest: the same for the slowest node.
-        copies: how often the hub has sent the model.
+        copies: how often the origin has sent the model.
         crossed: how often the model has passed between zones.
     """
 
@@ -62,12 +62,12 @@ class CloudFleet:
 
     def build(self, seed: int) -> Fleet:
         """Generate the simulated fleet for a random seed, without running it."""
-        fleet = Fleet(seed, self.nodes, self.gigabytes * 1e9 / LINK, hub_rate=inf, sharded=True)
+        fleet = Fleet(seed, self.nodes, self.gigabytes * 1e9 / LINK, origin_rate=inf, sharded=True)
         fleet.tick = HOP_SECONDS
         chance = fleet.random
         shuffled = chance.sample(fleet.nodes, self.nodes)
         for number, node in enumerate(shuffled):
-            node.from_hub, node.up, node.down = HUB_RATE, LINK_RATE, LINK_RATE
+            node.from_origin, node.up, node.down = ORIGIN_RATE, LINK_RATE, LINK_RATE
             node.starts_at += chance.uniform(0, self.start_seconds)
             if self.uneven:
                 node.up *= 0.2 if number % 16 == 0 else chance.uniform(0.5, 1)
@@ -87,7 +87,7 @@ def outcome(fleet: Fleet) -> Outcome:
     survivors = [node for node in fleet.nodes if not node.done and node.dies_at == inf]
     fleet.run(survivors)
     seconds = [node.done_at - node.starts_at for node in survivors]
-    alone = [fleet.size / min(node.from_hub, node.down) for node in survivors]
+    alone = [fleet.size / min(node.from_origin, node.down) for node in survivors]
     return Outcome(
         median(seconds) / median(alone),
         max(seconds) / max(alone),

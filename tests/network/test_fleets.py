@@ -22,7 +22,7 @@ def test_a_fleet_stays_within_its_limits(name, seed):
 @pytest.mark.parametrize("part", [0.1, 0.2, 0.3, 0.5])
 @pytest.mark.parametrize(("gigabytes", "limit"), [(16, 1.25), (65, 1)])
 def test_one_slow_link_does_not_hold_back_the_others(nodes, place, part, gigabytes, limit):
-    """The other nodes finish within `limit` times what each would need from the hub alone."""
+    """The other nodes finish within `limit` times what each would need from the origin alone."""
     fleet = CloudFleet(nodes, gigabytes).build(1)
     slow = fleet.nodes[place]
     slow.up = slow.down = part * LINK_RATE
@@ -31,18 +31,18 @@ def test_one_slow_link_does_not_hold_back_the_others(nodes, place, part, gigabyt
     # Two nodes need no chain, but still wait two seconds for it and six for a speed test.
     limit += 0.1 if nodes == 2 else 0
     for node in others:
-        assert node.done_at - node.starts_at <= limit * fleet.size / node.from_hub
+        assert node.done_at - node.starts_at <= limit * fleet.size / node.from_origin
 
 
 def test_a_dead_root_is_not_replaced_by_a_cycle():
-    """If the node that downloads from the hub dies, the next one takes over within six seconds.
+    """If the node that downloads from the origin dies, the next one takes over within six seconds.
 
     It must not wait for later nodes that have bytes it lacks, because they are waiting for it.
     """
     fleet = CloudFleet(8, 140).build(1)
     fleet.nodes[0].dies_at = 20
     fleet.run_until(20 + 6)
-    assert fleet.nodes[1].state.sources.hub
+    assert fleet.nodes[1].state.sources.origin
 
 
 def test_a_new_root_does_not_wait_for_each_dead_node_in_turn():
@@ -51,7 +51,7 @@ def test_a_new_root_does_not_wait_for_each_dead_node_in_turn():
         fleet.nodes[place].dies_at = 10
     fleet.nodes[0].dies_at = 20
     fleet.run_until(20 + 9)
-    assert fleet.nodes[1].state.sources.hub
+    assert fleet.nodes[1].state.sources.origin
 
 
 @pytest.mark.parametrize("place", [0, 1, 4, 7])
@@ -60,7 +60,7 @@ def test_a_node_that_only_pauses_is_not_taken_for_dead(place, seconds):
     fleet = CloudFleet(8, 65).build(1)
     fleet.nodes[place].faults[Link.PEER] = Fault(Way.ONE_DIRECTION, 12, 12 + seconds)
     found = outcome(fleet)
-    assert not any(node.skipped or node.stall_budget.hub_speed for node in fleet.nodes)
+    assert not any(node.skipped or node.stall_budget.origin_speed for node in fleet.nodes)
     assert found.copies <= 1.1
 
 
@@ -125,7 +125,7 @@ def test_nodes_that_use_no_zone_share_the_chain(odd_nodes, oddity, seed):
 
 
 def test_a_dead_root_is_not_replaced_by_a_cycle_through_late_nodes():
-    """The hub sends about one copy, although nodes start late and the one that reads from it dies.
+    """The origin sends about one copy, although nodes start late and its first reader dies.
 
     The next node must not wait for late nodes that rank before it but get their bytes through it.
     """
@@ -145,9 +145,9 @@ def test_a_root_does_not_give_up_sharing_because_its_first_helper_was_late():
 
 @pytest.mark.parametrize("seed", [25, 26])
 def test_a_slow_node_that_moves_down_the_chain_does_not_blame_dead_nodes(seed):
-    """The hub sends at most 1.3 copies to a fleet with uneven links in which three nodes die.
+    """The origin sends at most 1.3 copies to a fleet with uneven links in which three nodes die.
 
-    A slow node that chooses to switch peers must not take that as a reason to use the hub.
+    A slow node that chooses to switch peers must not take that as a reason to use the origin.
     """
     fleet = CloudFleet(32, 140, uneven=True, start_seconds=120, deaths=3).build(seed)
     assert outcome(fleet).copies <= 1.3

@@ -17,11 +17,11 @@ SEEDS_BY_SIZE = {2: 8, 8: 4, 33: 2, 200: 1}
 def history(link, way, scope, count, seed, *, peer_sync):
     """Simulate a random fleet with one network fault; return it and a description of the run.
 
-    The hub could serve every node at full speed, so peer sync gets no unfair advantage.
+    The origin could serve every node at full speed, so peer sync gets no unfair advantage.
     """
     chance = random.Random(f"{link} {way} {scope} {count} {seed}")  # noqa: S311 - repeatable
     seconds = chance.choice([0.001, 20, 90])
-    fleet = Fleet(seed, count, seconds, hub_rate=inf, sharded=chance.random() < 0.5)
+    fleet = Fleet(seed, count, seconds, origin_rate=inf, sharded=chance.random() < 0.5)
     fleet.peer_sync = peer_sync
     fleet.token_seconds = chance.choice(
         [0, 120]
@@ -51,7 +51,7 @@ def _never_served(fault):
 @pytest.mark.parametrize("count", SEEDS_BY_SIZE, ids="{}-nodes".format)
 @pytest.mark.parametrize("scope", Scope)
 @pytest.mark.parametrize(("link", "way"), TABLE)
-def test_a_fault_keeps_delay_and_hub_traffic_within_limits(link, way, scope, count):
+def test_a_fault_keeps_delay_and_origin_traffic_within_limits(link, way, scope, count):
     outcome = TABLE[link, way]
     for seed in range(SEEDS_BY_SIZE[count]):
         fleet, story = history(link, way, scope, count, seed, peer_sync=True)
@@ -59,18 +59,18 @@ def test_a_fault_keeps_delay_and_hub_traffic_within_limits(link, way, scope, cou
         delays = [
             node.done_at - twin.done_at
             for node, twin in zip(fleet.nodes, alone.nodes, strict=True)
-            if twin.hub_sent and (outcome.affected_on_time or not node.faults)
+            if twin.origin_sent and (outcome.affected_on_time or not node.faults)
         ]
         # A healthy chain also takes one tick for each of its nodes, if one can form at all.
-        chain_seconds = TICK * sum(bool(twin.hub_sent) for twin in alone.nodes)
+        chain_seconds = TICK * sum(bool(twin.origin_sent) for twin in alone.nodes)
         if link is Link.PEER and all(_never_served(node.faults.get(link)) for node in fleet.nodes):
             chain_seconds = 0
         delay = max(delays, default=0) - chain_seconds
         assert delay <= PROMISED_SECONDS, f"a node is {delay:.0f} s late: {story}"
-        # Of a tiny model, any moment at the hub is a whole copy.
+        # Of a tiny model, any moment at the origin is a whole copy.
         if scope in outcome.one_copy and fleet.size > LINK:
             counted = [node for node in fleet.nodes if scope is Scope.ALL or not node.faults]
-            copies = sum(node.hub_sent for node in counted) / fleet.size
+            copies = sum(node.origin_sent for node in counted) / fleet.size
             assert copies <= outcome.most_copies(count), (
                 f"the hub has sent {copies:.2f} copies: {story}"
             )
@@ -78,10 +78,10 @@ def test_a_fault_keeps_delay_and_hub_traffic_within_limits(link, way, scope, cou
 
 @pytest.mark.parametrize("count", SEEDS_BY_SIZE, ids="{}-nodes".format)
 @pytest.mark.parametrize("limit", ["in all", "for each node"])
-def test_a_slow_hub_sends_one_copy(count, limit):
-    fleet = Fleet(1, count, 1, hub_rate=2e6 if limit == "in all" else inf)
+def test_a_slow_origin_sends_one_copy(count, limit):
+    fleet = Fleet(1, count, 1, origin_rate=2e6 if limit == "in all" else inf)
     for node in fleet.nodes:
-        node.from_hub = 2e6
+        node.from_origin = 2e6
     fleet.run(fleet.nodes)
     assert fleet.copies <= 1.05
 
@@ -89,7 +89,7 @@ def test_a_slow_hub_sends_one_copy(count, limit):
 @pytest.mark.parametrize("way", [Way.LARGE_LOST, Way.CRAWLING, Way.FLAPPING])
 @pytest.mark.parametrize("ready", [0, 5])
 def test_retrying_broken_peers_delays_a_long_download_no_more_than_promised(way, ready):
-    fleet = Fleet(1, 8, 2000, hub_rate=inf)
+    fleet = Fleet(1, 8, 2000, origin_rate=inf)
     for node in fleet.nodes:
         node.faults[Link.PEER] = Fault(way)
     for node in fleet.nodes[:ready]:
@@ -98,14 +98,14 @@ def test_retrying_broken_peers_delays_a_long_download_no_more_than_promised(way,
 
 
 @pytest.mark.parametrize("ready", [0, 5])
-def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
-    """If the hub and the peers are both slow and only the hub recovers, nodes return to the hub.
+def test_an_origin_that_was_as_slow_as_the_peers_is_tried_again(ready):
+    """If the origin and the peers are both slow and only the origin recovers, nodes return to it.
 
     From then on they need at most `PROMISED_SECONDS` more than the 20 s of a direct download.
     """
-    fleet = Fleet(1, 8, 2, hub_rate=inf)
+    fleet = Fleet(1, 8, 2, origin_rate=inf)
     for node in fleet.nodes:
-        node.from_hub = LINK / 10
+        node.from_origin = LINK / 10
         node.faults[Link.PEER] = Fault(Way.CRAWLING, crawl_rate=2e6)
         node.faults[Link.HUB] = Fault(Way.CRAWLING, ends_at=30, crawl_rate=2e6)
     for node in fleet.nodes[:ready]:
@@ -114,14 +114,14 @@ def test_a_hub_that_was_as_slow_as_the_peers_is_tried_again(ready):
 
 
 @pytest.mark.parametrize("count", [2, 4])
-def test_a_root_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
-    """Once the hub is fast for them, nodes stop waiting for a first node whose link stays slow.
+def test_a_root_is_replaced_if_a_slow_origin_recovers_for_all_but_it(count):
+    """Once the origin is fast for them, nodes stop waiting for a first node whose link stays slow.
 
     From then on they need at most `PROMISED_SECONDS` more than the 60 s of a direct download.
     """
-    fleet = Fleet(1, count, 6, hub_rate=inf)
+    fleet = Fleet(1, count, 6, origin_rate=inf)
     for node in fleet.nodes:
-        node.from_hub = LINK / 10
+        node.from_origin = LINK / 10
         ends_at = 60 if node.place else inf
         node.faults[Link.HUB] = Fault(Way.CRAWLING, ends_at=ends_at, crawl_rate=1e6)
     assert fleet.run(fleet.nodes[1:]) <= 60 + 60 + PROMISED_SECONDS
@@ -133,9 +133,9 @@ def test_a_root_is_replaced_if_a_slow_hub_recovers_for_all_but_it(count):
 def test_a_broken_node_in_mid_chain_causes_little_delay(way, sharded, count, place, seconds):
     """One bad link in a chain of peers delays the fleet by no more than about `PROMISED_SECONDS`.
 
-    That holds even if the next node still makes progress, on files that it gets from the hub.
+    That holds even if the next node still makes progress, on files that it gets from the origin.
     """
-    fleet = Fleet(1, count, seconds, hub_rate=inf, sharded=sharded)
+    fleet = Fleet(1, count, seconds, origin_rate=inf, sharded=sharded)
     fleet.nodes[place].faults[Link.PEER] = Fault(way, 20, crawl_rate=2e6)
     assert fleet.run(fleet.nodes) <= seconds + 0.75 + count * TICK + PROMISED_SECONDS
 
@@ -143,26 +143,26 @@ def test_a_broken_node_in_mid_chain_causes_little_delay(way, sharded, count, pla
 @pytest.mark.parametrize("count", [pytest.param(200, id="200-nodes")])
 def test_a_long_chain_does_not_hide_a_broken_helper_for_longer(count):
     size, rate = 400e9, 3e9
-    fleet = Fleet(1, count, size / LINK, hub_rate=inf, sharded=True)
+    fleet = Fleet(1, count, size / LINK, origin_rate=inf, sharded=True)
     fleet.tick = HOP_SECONDS
     for node in fleet.nodes:
-        node.from_hub = node.up = node.down = rate
+        node.from_origin = node.up = node.down = rate
     fleet.nodes[-2].faults[Link.PEER] = Fault(Way.CRAWLING, 25, crawl_rate=2e6)
     assert fleet.run(fleet.nodes) <= size / rate + count * HOP_SECONDS + PROMISED_SECONDS
 
 
-def test_many_bad_links_to_the_hub_do_not_delay_the_nodes_behind_them():
-    """The last 10 of 90 nodes finish on time although the first 80 have very slow hub links."""
-    fleet = Fleet(1, 90, 45, hub_rate=inf)
+def test_many_bad_links_to_the_origin_do_not_delay_the_nodes_behind_them():
+    """The last 10 of 90 nodes finish on time although the first 80 have very slow origin links."""
+    fleet = Fleet(1, 90, 45, origin_rate=inf)
     for node in fleet.nodes[:80]:
         node.faults[Link.HUB] = Fault(Way.CRAWLING, 10, crawl_rate=1e6)
     assert fleet.run(fleet.nodes[80:]) <= 45 + 90 * TICK + PROMISED_SECONDS
 
 
 def test_a_fleet_returns_to_its_peers_when_they_recover():
-    """After 30 s of broken peer links the fleet finishes on time, with about one hub copy.
+    """After 30 s of broken peer links the fleet finishes on time, with about one origin copy.
 
-    The nodes share one link to the hub, so staying there would take eight times as long.
+    The nodes share one link to the origin, so staying there would take eight times as long.
     """
     fleet = Fleet(1, 8, 700)
     for node in fleet.nodes:
@@ -171,8 +171,8 @@ def test_a_fleet_returns_to_its_peers_when_they_recover():
     assert fleet.copies <= 1.1
 
 
-def test_short_pauses_of_a_root_do_not_send_its_whole_chain_to_the_hub():
-    fleet = Fleet(1, 16, 200, hub_rate=inf)
+def test_short_pauses_of_a_root_do_not_send_its_whole_chain_to_the_origin():
+    fleet = Fleet(1, 16, 200, origin_rate=inf)
     for begins_at in range(20, 140, 20):
         fleet.run_until(begins_at)
         fleet.nodes[0].faults[Link.HUB] = Fault(Way.DROPPED, begins_at, begins_at + 5)

@@ -31,10 +31,10 @@ LARGE_NODES: Final = Rates(hub=3e9, peers=3e9)  # 64 streams fill a link of 25 G
 
 def simulate(count: int, gigabytes: float, rates: Rates, *, ready=0, sharded=True) -> Fleet:
     """Simulate `count` nodes that download one model at once, and return the finished fleet."""
-    fleet = Fleet(1, count, gigabytes * 1e9 / LINK, hub_rate=inf, sharded=sharded)
+    fleet = Fleet(1, count, gigabytes * 1e9 / LINK, origin_rate=inf, sharded=sharded)
     fleet.tick = HOP_SECONDS
     for node in fleet.nodes:
-        node.from_hub, node.up, node.down = rates.hub, rates.peers, rates.peers
+        node.from_origin, node.up, node.down = rates.hub, rates.peers, rates.peers
     for node in fleet.random.sample(fleet.nodes, ready):
         fleet.make_ready(node)
     fleet.run(fleet.nodes)

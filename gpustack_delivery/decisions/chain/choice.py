@@ -1,11 +1,11 @@
-"""Chooses where a node reads a tree from: another downloading node, ready nodes, or the hub.
+"""Chooses where a node reads a tree from: another downloading node, ready nodes, or the origin.
 
 Nodes that start together agree, because all of them sort the nodes in the same `order`. Each
 follows the nearest node that precedes it, and the first finds none and becomes the root. Progress
 usually matters more than that order, so a node that starts late joins the end of the chain.
 
-Outdated information can produce two roots. That only costs extra bytes from the hub, until one of
-the roots sees the other and steps down.
+Outdated information can produce two roots. That only costs extra bytes from the origin, until one
+of the roots sees the other and steps down.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ from gpustack_delivery.decisions.chain.state import (
 STALL_SECONDS: Final = 300.0
 """How long a node waits without progress before it becomes a root, without an origin fallback.
 
-That happens only to a node that cannot reach the API server or the hub. The time is multiplied by
-the number of downloading nodes that precede it, if there are any.
+That happens only to a node that cannot reach the API server or the origin. The time is multiplied
+by the number of downloading nodes that precede it, if there are any.
 """
 
 
@@ -73,7 +73,8 @@ def begin(facts: ChainFacts) -> ChainState:
 def choose(state: ChainState, facts: ChainFacts) -> ChainState:
     """Return the state with the sources that the node should read from now.
 
-    During an origin fallback, a node is a root at the hub. Otherwise the first true case decides:
+    During an origin fallback, a node is a root at the origin. Otherwise the first true case
+    decides:
 
     1. There are enough ready nodes for several chains, and this node begins one. It is a root.
     2. The node is a root, and no other node displaces it. It remains a root.
@@ -100,7 +101,7 @@ def choose(state: ChainState, facts: ChainFacts) -> ChainState:
 
 
 def _in_chain(state: ChainState, facts: ChainFacts) -> ChainState:
-    """Choose a downloading peer to read from, or else use finished peers or the hub."""
+    """Choose a downloading peer to read from, or else use finished peers or the origin."""
     leader = _leader(state, facts)
     if leader is None:
         return _as_root(state, facts)
@@ -112,19 +113,19 @@ def _in_chain(state: ChainState, facts: ChainFacts) -> ChainState:
 
 
 def _in_fallback(state: ChainState, facts: ChainFacts, fallback: OriginFallback) -> ChainState:
-    """Switch to the hub after a stall, and avoid the previous peers for a while if at fault."""
+    """Switch to the origin after a stall, and avoid the previous peers for a while if at fault."""
     state = replace(state, abandoned=state.sources.nodes or state.abandoned)
     if fallback.faster and fallback.cause is Cause.SOURCE:
         passed = state.passed.plus(state.abandoned, facts.now, BOTTLENECK_COOLDOWN_SECONDS)
         state = replace(state, passed=passed, abandoned=())
-    return with_sources(state, Sources(hub=True))
+    return with_sources(state, Sources(origin=True))
 
 
 def _stays_root(state: ChainState, facts: ChainFacts) -> bool:
     if not state.is_root:
         return False
     rivals = (other for other in _others(state, facts) if _displaces(other, facts))
-    # Present and former helpers may be ahead by what they have fetched from the hub.
+    # Present and former helpers may be ahead by what they have fetched from the origin.
     return all(_is_in_own_chain(other, state, facts) for other in rivals)
 
 
@@ -143,8 +144,8 @@ def _is_in_own_chain(other: Neighbour, state: ChainState, facts: ChainFacts) -> 
 def _has_waited_enough(state: ChainState, facts: ChainFacts) -> bool:
     """Return whether a stuck node may stop waiting for its peers; later nodes wait longer.
 
-    The nodes of a stuck chain thus turn to the hub one after the other, and not all at once. Only
-    the first two wait equally long.
+    The nodes of a stuck chain thus turn to the origin one after the other, and not all at once.
+    Only the first two wait equally long.
     """
     return facts.now - state.moved_at >= STALL_SECONDS * max(1, facts.position)
 
@@ -256,15 +257,15 @@ def _leads_by_progress(other: Neighbour, facts: ChainFacts) -> bool:
 
     A node that has new bytes leads if it is clearly ahead, or if no node is ready. Otherwise it
     must be level with this one or still be preparing. It must also be a root, or precede this node
-    and have a source from which it could read as a root: its hub or a ready node. If this node has
-    no hub, the order does not matter.
+    and have a source from which it could read as a root: its origin or a ready node. If this node
+    has no origin, the order does not matter.
     """
     if other.has_new_bytes and not facts.ready:
         return True
     if is_behind(facts.held_bytes, other.held_bytes, facts.size_bytes):
         return other.has_new_bytes
-    able = other.has_hub or bool(facts.ready)
-    goes_first = other.precedes or not facts.has_hub
+    able = other.has_origin or bool(facts.ready)
+    goes_first = other.precedes or not facts.has_origin
     return _keeps_up(other, facts) and (other.is_root or (able and goes_first))
 
 
@@ -300,27 +301,28 @@ def _keeps_up(other: Neighbour, facts: ChainFacts) -> bool:
 
 
 def _as_root(state: ChainState, facts: ChainFacts) -> ChainState:
-    """Choose a root's sources: ready nodes if there are any, and otherwise the hub.
+    """Choose a root's sources: ready nodes if there are any, and otherwise the origin.
 
-    Only a root chooses the hub as its source, so a chain costs the hub one copy. Once a node is
-    ready the hub sends no further copy, unless a speed probe shows the ready nodes to be a
+    Only a root chooses the origin as its source, so a chain costs the origin one copy. Once a node
+    is ready the origin sends no further copy, unless a speed probe shows the ready nodes to be a
     bottleneck.
 
-    Before a node turns to the hub, it needs a recent lookup that shows no better source. A failing
-    API server therefore does not send all nodes to the hub at once: they wait for `STALL_SECONDS`.
+    Before a node turns to the origin, it needs a recent lookup that shows no better source. A
+    failing API server therefore does not send all nodes to the origin at once: they wait for
+    `STALL_SECONDS`.
 
     Rules: NS-REQ-05, PS-CLI-01.
     """
     ready = nearest_ready(state, facts)
     if ready:
         return with_sources(state, Sources(ready=ready[:READY_SOURCES]))
-    if state.sources.hub or facts.knows_chain() or _has_waited_enough(state, facts):
-        return _at_hub(state, facts)
+    if state.sources.origin or facts.knows_chain() or _has_waited_enough(state, facts):
+        return _at_origin(state, facts)
     return replace(with_sources(state, Sources()), needs_lookup=True)
 
 
 def _end_wait(state: ChainState, facts: ChainFacts) -> ChainState:
-    """Stop waiting for stuck peers, and read from finished peers or the hub instead.
+    """Stop waiting for stuck peers, and read from finished peers or the origin instead.
 
     The peers that this node would at once follow again are skipped for a while.
     """
@@ -329,10 +331,10 @@ def _end_wait(state: ChainState, facts: ChainFacts) -> ChainState:
     return _as_root(replace(state, passed=passed), facts)
 
 
-def _at_hub(state: ChainState, facts: ChainFacts) -> ChainState:
-    """Read from the hub. Without a hub, fall back to slow ready nodes, or give up."""
-    if facts.has_hub:
-        return with_sources(state, Sources(hub=True))
+def _at_origin(state: ChainState, facts: ChainFacts) -> ChainState:
+    """Read from the origin. Without an origin, fall back to slow ready nodes, or give up."""
+    if facts.has_origin:
+        return with_sources(state, Sources(origin=True))
     # A ready node that was passed over as slow is better than no source.
     if any(node in facts.ready for node in state.passed):
         return _as_root(replace(state, passed=Cooldowns()), facts)
@@ -342,8 +344,8 @@ def _at_hub(state: ChainState, facts: ChainFacts) -> ChainState:
 def _others(state: ChainState, facts: ChainFacts) -> Iterator[Neighbour]:
     """Yield the reports of the downloading nodes that this one might read from.
 
-    A later node that fetches some files from the hub for the first node is left out. It always has
-    new bytes, but reading from it would close a cycle.
+    A later node that fetches some files from the origin for the first node is left out. It always
+    has new bytes, but reading from it would close a cycle.
     """
     for node in facts.others:
         other = visible(state, facts, node)

@@ -1,15 +1,15 @@
-"""Lets the nodes of a chain share the download from the hub.
+"""Lets the nodes of a chain share the download from the origin.
 
-Hubs and buckets limit each connection or each client, so four nodes get four times as much as one.
+Origins limit each connection or each client, so four nodes get four times as much as one.
 The files are therefore split into `SHARES`. The root gives a share each to up to three *helpers*,
 which download it with their own credentials. The root reads those files from the helpers, and the
-chain carries them on as usual. The hub still sends each byte once.
+chain carries them on as usual. The origin still sends each byte once.
 
 Only the root decides, and it remains responsible for every file. It takes a share back from a
 helper that is slower than itself, so no node has to wait for a late, slow, dead or older one. A
 helper stays close to what the root has read, so little is lost if either of them fails.
 
-The root's reads take a part of each helper's uplink. If the hub alone fills a node's link, that
+The root's reads take a part of each helper's uplink. If the origin alone fills a node's link, that
 gains nothing, and the nodes behind a helper cannot keep up. So when the end of the chain is far
 behind, the root pauses sharing once to measure itself, and goes on alone if it is about as fast.
 """
@@ -46,7 +46,7 @@ _MOST_DISMISSED: Final = 2  # after that, the limit is probably the root's own l
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """A peer's request that this node fetch one share (group of files) from the hub for it.
+    """A peer's request that this node fetch one share (group of files) from the origin for it.
 
     `missing_bytes` is how much of that share the requesting peer still lacks.
     """
@@ -83,13 +83,13 @@ def split(sizes: Sequence[int]) -> list[int]:
 
 
 def share_out(state: ChainState, facts: ChainFacts) -> ChainState:
-    """Decide which peers (helpers) fetch which shares of the files from the hub for this node.
+    """Decide which peers (helpers) fetch which shares of the files from the origin for this node.
 
     Call this after `choice.choose`.
     """
-    # Helpers would fetch from the hub what this node takes from other trees. And if the
+    # Helpers would fetch from the origin what this node takes from other trees. And if the
     # others cannot look this node up, they have a root of their own.
-    if not state.sources.hub or facts.fallback or facts.other_tree_nodes or facts.unlisted:
+    if not state.sources.origin or facts.fallback or facts.other_tree_nodes or facts.unlisted:
         return replace(state, sharing=Sharing(dismissed=state.sharing.dismissed))
     missing = facts.missing
     sharing = _count_arrears(state.sharing, facts.now, missing)
@@ -106,10 +106,10 @@ def share_out(state: ChainState, facts: ChainFacts) -> ChainState:
 
 
 def _has_failed(helper: Neighbour | None, sharing: Sharing) -> bool:
-    """Return whether a peer that fetches files from the hub for this node is gone or too slow.
+    """Return whether a peer that fetches files from the origin for this node is gone or too slow.
 
     What it has read ahead counts in its favour. On slow connections those bytes become readable in
-    bursts many seconds apart, and the hub would have to send them again.
+    bursts many seconds apart, and the origin would have to send them again.
     """
     if helper is None or not helper.can_help:
         return True
@@ -157,7 +157,7 @@ def _is_paused(sharing: Sharing) -> bool:
 
 
 def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Sharing:
-    """Update this node's speed from the hub, and how many bytes each helping peer is behind."""
+    """Update this node's speed from the origin, and how many bytes each helping peer is behind."""
     before = sharing.missing
     seconds = now - sharing.reviewed_at
     sharing = replace(sharing, reviewed_at=now, missing=missing)
@@ -184,9 +184,9 @@ def _count_arrears(sharing: Sharing, now: float, missing: Sequence[int]) -> Shar
 def _spare_shares(state: ChainState, facts: ChainFacts, sharing: Sharing) -> list[int]:
     """Return the shares (groups of files) worth delegating to peers; never the largest one.
 
-    Where all nodes share one link to the hub, helpers gain nothing, and their unfinished requests
-    delay the chain. That shows only in a small tree, so the root measures its own speed before it
-    gives a small share away.
+    Where all nodes share one link to the origin, helpers gain nothing, and their unfinished
+    requests delay the chain. That shows only in a small tree, so the root measures its own speed
+    before it gives a small share away.
     """
     if len(sharing.dismissed.until) >= _MOST_DISMISSED or _is_paused(sharing):
         return []
@@ -205,7 +205,7 @@ def _spare_shares(state: ChainState, facts: ChainFacts, sharing: Sharing) -> lis
 
 
 def _candidates(state: ChainState, facts: ChainFacts, sharing: Sharing) -> Iterator[str]:
-    """Yield the idle peers that keep up with this node and could fetch from the hub for it.
+    """Yield the idle peers that keep up with this node and could fetch from the origin for it.
 
     A root's search begins at the end of the chain, where the uplinks have room for a second reader.
     Another root's helpers are not idle, unless this node has passed that root over. It then takes

@@ -3,14 +3,14 @@
 A chain is as slow as its slowest node, and a node cannot tell from its own speed whether another
 source would be faster. It therefore runs a *speed probe*: for one period it reads from its current
 source and also from one further up. For a downstream peer, one step up is the source of the node
-that it follows. Above the root are the ready nodes, and above those is the hub.
+that it follows. Above the root are the ready nodes, and above those is the origin.
 
 If the probe raises the node's speed enough, the node switches to the tried source, and passes over
 the nodes in between for five minutes. A node that falls behind the node that it follows, and that
 no probe has helped, is the bottleneck itself. It marks itself as slow, and so moves to the end of
 the chain.
 
-Speed probes cost traffic, possibly at the hub, so a short download runs none (see
+Speed probes cost traffic, possibly at the origin, so a short download runs none (see
 `_least_seconds`). The first goes one step up, and each further one a step higher, up to `STEPS`.
 The sequence starts again after a success, or if the node slows down or falls behind.
 """
@@ -171,20 +171,20 @@ def _begin_probe(state: ChainState, facts: ChainFacts, speed: float) -> ChainSta
     if steps > STEPS or seconds_left < _least_seconds(steps, source, speed, behind=behind):
         return state
     # A helper's speed includes its share. Another node can be compared with it only if the helper
-    # still falls behind, whereas the hub is tried on that very share.
+    # still falls behind, whereas the origin is tried on that very share.
     if facts.share is not None and not (behind or (source and source.is_root)):
         return state
     state = replace(state, steps=steps, speed_before_probe=speed)
-    # A root at the hub may be reading some files from nodes that have them in other trees. Those
-    # nodes then count as its current source, and the probe requests the same files from the hub.
+    # A root at the origin may be reading some files from nodes that have them in other trees. Those
+    # nodes then count as its current source, and the probe requests the same files from the origin.
     skips: tuple[str, ...] = ()
     first_step = 0
-    if state.sources.hub and facts.other_tree_nodes:
+    if state.sources.origin and facts.other_tree_nodes:
         skips = tuple(facts.other_tree_nodes)
         first_step = 1
     for step, sources in enumerate(_upstream(state, facts, seconds_left), start=first_step):
         if step == steps:
-            share = _share_to_try(state, facts) if sources.hub else None
+            share = _share_to_try(state, facts) if sources.origin else None
             return replace(state, probe=sources, probe_skips=skips, probe_share=share)
         if sources.followed:
             skips += (sources.followed,)
@@ -205,11 +205,11 @@ def _least_seconds(steps: int, source: Neighbour | None, speed: float, *, behind
 
 
 def _share_to_try(state: ChainState, facts: ChainFacts) -> int | None:
-    """Return the share (group of files) with which to test the hub's speed; None for any file.
+    """Return the share (group of files) with which to test the origin's speed; None for any file.
 
-    Beside a root with helpers, one more node at the hub would add a quarter without being any
+    Beside a root with helpers, one more node at the origin would add a quarter without being any
     better. The node therefore takes the place of one helper. That gains nothing, unless the root
-    passes that share on more slowly than the hub sends it.
+    passes that share on more slowly than the origin sends it.
     """
     source = visible(state, facts, state.sources.followed)
     if source is None or not source.has_helpers:
@@ -229,25 +229,25 @@ def _judge_probe(
     root follows no node, so its sources always meet this condition.) Second, the probe must have
     raised this node's speed. A second source can double the speed without being any better, so the
     speed must triple. A gain of a quarter is enough where having two sources cannot explain it: if
-    the node outran the root by trying the hub, or if it was falling behind and tried another
+    the node outran the root by trying the origin, or if it was falling behind and tried another
     downloading node.
 
     If the probe fails and this node is falling behind, it marks itself as slow.
     """
     base = state.speed_before_probe
     behind = _falls_behind(state, facts)
-    # `beside_root`: the node follows the root, and is trying the hub. If it receives faster than
-    # the root does, it has caught up with the root, so the extra speed came from the hub.
-    beside_root = state.probe.hub and state.probe_skips == (state.sources.followed,)
+    # `beside_root`: the node follows the root, and is trying the origin. If it receives faster than
+    # the root does, it has caught up with the root, so the extra speed came from the origin.
+    beside_root = state.probe.origin and state.probe_skips == (state.sources.followed,)
     # The root's earlier speed counts too, because the probe may have taken half of their common
-    # link to the hub, and because the root's bytes become readable in bursts.
+    # link to the origin, and because the root's bytes become readable in bursts.
     if beside_root:
         gets_little = is_slow(max(before.theirs, during.theirs), during.own, CLEARLY_FASTER)
     else:
         gets_little = is_slow(during.theirs, during.own)
     # `passes_little`: the followed node receives faster than it sends to this one. That counts only
-    # if the tried source is another downloading node. Otherwise a root with a fast link to the hub
-    # would lose its downstream peers to the hub, one after the other.
+    # if the tried source is another downloading node. Otherwise a root with a fast link to the
+    # origin would lose its downstream peers to the origin, one after the other.
     passes_little = behind and bool(state.probe.followed)
     # A root's new helpers speed up this node before they speed up the root.
     helpers_are_new = state.counts[-1].has_helpers and not state.counts[0].has_helpers
@@ -284,13 +284,13 @@ def _upstream(state: ChainState, facts: ChainFacts, seconds_left: float) -> Iter
             return
         source = other.source
     ready: tuple[str, ...] = ()
-    if not state.sources.hub:
+    if not state.sources.origin:
         ready = nearest_ready(state, facts)
     if ready:
         yield Sources(ready=ready[:READY_SOURCES])
-    # With many ready nodes there can be many roots, and they must not all try the hub. One more of
-    # them may do so for every two minutes that the download will take.
+    # With many ready nodes there can be many roots, and they must not all try the origin. One more
+    # of them may do so for every two minutes that the download will take.
     affordable = seconds_left >= 2 * LONG_SECONDS * (facts.position + 1)
     few_roots = not ready or len(usable_ready(state, facts)) < READY_SOURCES
-    if facts.has_hub and (few_roots or affordable):
-        yield Sources(hub=True)
+    if facts.has_origin and (few_roots or affordable):
+        yield Sources(origin=True)

@@ -1,22 +1,23 @@
 """Limits the time that a download loses to broken peers.
 
 **A node counts the seconds in which its peers do not deliver. When its *stall budget* is used up,
-it reads from the hub, whatever the rules of `choice` are waiting for.** The count looks only at the
-bytes that arrive, so it does not matter how the peers fail, or how many of them do.
+it reads from the origin, whatever the rules of `choice` are waiting for.** The count looks only at
+the bytes that arrive, so it does not matter how the peers fail, or how many of them do.
 
 A *stall* is a time in which peers do not deliver, and `_cause` says when that is so. A long chain
-is no stall, and neither is a slow hub unless it crawls: a node that has everything its source
+is no stall, and neither is a slow origin unless it crawls: a node that has everything its source
 offers relies on that source, which reports whether the chain above it is stalled. All nodes behind
 a broken link therefore count at the same time. The node next to that link acts first, which usually
 ends the stall for the others.
 
-A node leaves its peers only once it has *confirmed* that the API server and the hub respond, and a
-stall stops counting while they do not. An outage of either stalls every node, and is no reason for
-all of them to download their own copies.
+A node leaves its peers only once it has *confirmed* that the API server and the origin respond, and
+a stall stops counting while they do not. An outage of either stalls every node, and is no reason
+for all of them to download their own copies.
 
-The time at the hub is an *origin fallback*. It measures the hub, and ends early if the peers were
-about as fast. Otherwise the node returns to the rules of `choice` after a while. Each return to
-peers that are still broken costs a few more seconds, and makes the next fallback ten times as long.
+The time at the origin is an *origin fallback*. It measures the origin, and ends early if the peers
+were about as fast. Otherwise the node returns to the rules of `choice` after a while. Each return
+to peers that are still broken costs a few more seconds, and makes the next fallback ten times as
+long.
 
 The functions change nothing and do no I/O. `peers.watchdog` calls `observe` once a second.
 """
@@ -69,17 +70,17 @@ class Observation:
 
     Args:
         began_at: when the download began.
-        received_bytes: how many bytes have arrived. Those that the hub has sent for a share or a
+        received_bytes: how many bytes have arrived. Those that the origin has sent for a share or a
             speed probe are left out, because they would hide a broken peer.
         missing_bytes: how many bytes the node still lacks.
         backlog_bytes: how many of those its peers offer it.
-        at_hub: whether the node reads from the hub, and so does not depend on peers.
+        at_origin: whether the node reads from the origin, and so does not depend on peers.
         has_source: whether it reads from a peer that has responded recently.
         source_stalled: what the followed node reports; see `report`.
         peer_failed: whether a peer has failed, and has not responded since.
         held_up: whether the download waits for this node's own disk, streams or bandwidth limit.
         position: how many downloading nodes precede this one.
-        confirmed_at: when the latest successful check of the API server and the hub began.
+        confirmed_at: when the latest successful check of the API server and the origin began.
     """
 
     now: float
@@ -87,7 +88,7 @@ class Observation:
     received_bytes: int
     missing_bytes: int
     backlog_bytes: int = 0
-    at_hub: bool = False
+    at_origin: bool = False
     has_source: bool = False
     source_stalled: bool | None = None
     peer_failed: bool = False
@@ -118,12 +119,12 @@ class Stall:
 
 @dataclass(frozen=True, slots=True)
 class OriginFallback:
-    """A time in which the node reads only from the hub.
+    """A time in which the node reads only from the origin.
 
     Args:
         peer_speed: what the peers sent before it, in bytes per second.
-        first: the first observation after bytes had arrived from the hub.
-        faster: whether the hub has proved to be clearly faster than the peers.
+        first: the first observation after bytes had arrived from the origin.
+        faster: whether the origin has proved to be clearly faster than the peers.
     """
 
     cause: Cause
@@ -141,27 +142,28 @@ class StallBudget:
     Args:
         window: the observations of the last `WINDOW_SECONDS`, oldest first.
         lost_seconds: the cost of the stalls that have ended.
-        hub_speed: what the latest fallback has measured, in bytes per second, or 0.
-        hub_slow_until: until when a hub that was as slow as the peers is assumed to remain so.
+        origin_speed: what the latest fallback has measured, in bytes per second, or 0.
+        origin_slow_until: until when an origin that was as slow as the peers is assumed to remain
+            so.
         source_speed: the highest speed at which the peers' offer has grown, or 0.
         relies_on_source: whether the node reads from a peer, and has no stall of its own.
     """
 
     window: tuple[Observation, ...] = ()
     lost_seconds: float = 0
-    hub_speed: float = 0
+    origin_speed: float = 0
     source_speed: float = 0
     relies_on_source: bool = False
     stall: Stall | None = None
     fallback: OriginFallback | None = None
-    hub_slow_until: float = inf
+    origin_slow_until: float = inf
 
 
 def observe(budget: StallBudget, seen: Observation) -> StallBudget:
     """Add an observation: count the time lost to peers, and begin or end an origin fallback."""
     if budget.fallback:
-        return _measure_hub(budget, budget.fallback, seen)
-    if seen.at_hub:
+        return _measure_origin(budget, budget.fallback, seen)
+    if seen.at_origin:
         return replace(_end_stall(budget), window=(seen,), relies_on_source=False)
     if seen.held_up:
         return replace(budget, window=_paused(budget.window, seen.now), relies_on_source=False)
@@ -172,7 +174,7 @@ def observe(budget: StallBudget, seen: Observation) -> StallBudget:
     if seen.now - window[0].now < WINDOW_SECONDS:
         return replace(budget, relies_on_source=seen.has_source)
     budget = replace(budget, source_speed=max(budget.source_speed, _source_speed(budget)))
-    return _update_stall(_forget_slow_hub(budget))
+    return _update_stall(_forget_slow_origin(budget))
 
 
 def _update_stall(budget: StallBudget) -> StallBudget:
@@ -188,7 +190,7 @@ def _update_stall(budget: StallBudget) -> StallBudget:
         if stall.cause is Cause.UPSTREAM and budget.lost_seconds < BUDGET_SECONDS:
             return replace(budget, window=(seen,))
     elif stall and _is_slow_chain(stall) and cause is not Cause.SLOW_CHAIN:
-        # The slow hub may have failed since, so the new failure needs its own confirmation.
+        # The slow origin may have failed since, so the new failure needs its own confirmation.
         budget = replace(budget, stall=replace(stall, noticed_at=seen.now))
     is_paused = _speed(budget.window[0], seen) == 0
     if cause is None or (cause is Cause.SLOW_CHAIN and is_paused):
@@ -207,7 +209,7 @@ def report(budget: StallBudget, *, source_stalled: bool | None) -> bool | None:
     """Return whether the chain is stalled at or above this node, as its downstream peers are told.
 
     None means that the node makes no claim, so its downstream peer judges it by the bytes that it
-    sends. That is so for a node at the hub, and for any plugin up to version 0.3.0.
+    sends. That is so for a node at the origin, and for any plugin up to version 0.3.0.
     """
     if budget.relies_on_source:
         return bool(source_stalled)
@@ -217,18 +219,18 @@ def report(budget: StallBudget, *, source_stalled: bool | None) -> bool | None:
 
 
 def confirms(budget: StallBudget, began_at: float, now: float) -> bool:
-    """Return whether a successful check of the API server and the hub puts the blame on peers.
+    """Return whether a successful check of the API server and the origin puts the blame on peers.
 
-    It does not if it took so long that the hub itself explains a stall that has since ended.
+    It does not if it took so long that the origin itself explains a stall that has since ended.
     """
     lasts = budget.stall is not None and budget.stall.noticed_at <= began_at
     return lasts or now - began_at < WINDOW_SECONDS
 
 
-def _forget_slow_hub(budget: StallBudget) -> StallBudget:
-    """Forget an old measurement of a slow hub, so that very slow peers can be left again.
+def _forget_slow_origin(budget: StallBudget) -> StallBudget:
+    """Forget an old measurement of a slow origin, so that very slow peers can be left again.
 
-    If the whole chain crawls, the hub may have recovered for all but the root. It is enough that
+    If the whole chain crawls, the origin may have recovered for all but the root. It is enough that
     the first nodes find that out, and only a long download is worth the traffic.
     """
     first = budget.window[0]
@@ -239,9 +241,9 @@ def _forget_slow_hub(budget: StallBudget) -> StallBudget:
     if (
         (lags or checks_root)
         and speed < CRAWL_BYTES_PER_SECOND
-        and seen.now >= budget.hub_slow_until
+        and seen.now >= budget.origin_slow_until
     ):
-        return replace(budget, hub_speed=0, hub_slow_until=inf)
+        return replace(budget, origin_speed=0, origin_slow_until=inf)
     return budget
 
 
@@ -279,13 +281,14 @@ def _is_a_dip(budget: StallBudget, speed: float) -> bool:
 
 
 def _slow_chain_cause(budget: StallBudget, speed: float) -> Cause | None:
-    """Return `SLOW_CHAIN` if a slow node whose source is not to blame should try the hub.
+    """Return `SLOW_CHAIN` if a slow node whose source is not to blame should try the origin.
 
-    Either the hub is slow, or the nodes ahead all have bad links to it. Only trying the hub can
-    tell. So few nodes try that it costs the hub about 3 % of a copy if it stays slow for everyone.
+    Either the origin is slow, or the nodes ahead all have bad links to it. Only trying the origin
+    can tell. So few nodes try that it costs the origin about 3 % of a copy if it stays slow for
+    everyone.
 
-    The flow pauses while the nodes ahead try the hub, so a pause does not end such a stall. Nor is
-    it counted as lost time, because one of those nodes may have found a faster connection.
+    The flow pauses while the nodes ahead try the origin, so a pause does not end such a stall. Nor
+    is it counted as lost time, because one of those nodes may have found a faster connection.
     """
     seen = budget.window[-1]
     affordable = seen.missing_bytes > speed * _SECONDS_PER_MEASURING_NODE * seen.position
@@ -303,8 +306,8 @@ def _is_slow_chain(stall: Stall | None) -> bool:
 
 def _least_speed(budget: StallBudget) -> float:
     """Return the bytes per second below which a download from peers may count as stalled."""
-    if budget.hub_speed:
-        return budget.hub_speed / FASTER
+    if budget.origin_speed:
+        return budget.origin_speed / FASTER
     return max(CRAWL_BYTES_PER_SECOND, budget.source_speed * _THROTTLED_PART)
 
 
@@ -318,7 +321,7 @@ def _is_crowded(budget: StallBudget) -> bool:
     if _has_moved_down(budget):
         return False
     # A ready node gives no hint at what is possible. Only an origin fallback does.
-    possible = budget.hub_speed or budget.source_speed or inf
+    possible = budget.origin_speed or budget.source_speed or inf
     return _speed(first, seen) < possible * _CROWDED_PART
 
 
@@ -366,7 +369,7 @@ def _count_stall(budget: StallBudget, cause: Cause) -> StallBudget:
     if cause is Cause.UPSTREAM:  # the bytes that are still on their way down the chain do not count
         speed = min(speed, _least_speed(budget))
     fallback = OriginFallback(cause, seen.now, until, speed)
-    return StallBudget((seen,), lost + TICK_SECONDS, budget.hub_speed, fallback=fallback)
+    return StallBudget((seen,), lost + TICK_SECONDS, budget.origin_speed, fallback=fallback)
 
 
 def _is_fallback_due(budget: StallBudget, stall: Stall) -> bool:
@@ -377,7 +380,7 @@ def _is_fallback_due(budget: StallBudget, stall: Stall) -> bool:
     if not used_up or stall.seconds < WINDOW_SECONDS:
         return False
     confirmed = seen.confirmed_at >= stall.noticed_at
-    if stall.cause is not Cause.UPSTREAM or budget.hub_speed:
+    if stall.cause is not Cause.UPSTREAM or budget.origin_speed:
         return confirmed
     # The broken link is further up the chain. Before its first fallback, this node gives the node
     # next to it some time to end the stall for everybody.
@@ -393,32 +396,35 @@ def _end_stall(budget: StallBudget) -> StallBudget:
     stall = budget.stall
     lost = budget.lost_seconds
     # A chain that was slow only for a while costs nothing. Origin fallbacks slow a shared link to
-    # the hub, and would otherwise cause more of themselves.
+    # the origin, and would otherwise cause more of themselves.
     if stall and stall.seconds and not _is_slow_chain(stall):
         lost += stall.seconds + TICK_SECONDS  # it began and ended between two observations
     return replace(budget, lost_seconds=lost, stall=None)
 
 
-def _measure_hub(budget: StallBudget, fallback: OriginFallback, seen: Observation) -> StallBudget:
-    """Measure the hub's speed during an origin fallback, in which the node reads only from the hub.
+def _measure_origin(
+    budget: StallBudget, fallback: OriginFallback, seen: Observation
+) -> StallBudget:
+    """Measure the origin's speed during a fallback, in which the node reads from nowhere else.
 
-    The fallback ends when its time is up, or if the hub is not clearly faster than the peers.
+    The fallback ends when its time is up, or if the origin is not clearly faster than the peers.
     """
     if fallback.first is None:
         if seen.received_bytes > budget.window[-1].received_bytes:
             fallback = replace(fallback, first=seen)
         elif fallback.cause is Cause.NO_SOURCE and seen.now - fallback.began_at >= SOURCE_SECONDS:
-            # The hub is silent too, so any peer is welcome.
+            # The origin is silent too, so any peer is welcome.
             fallback = replace(fallback, until=seen.now)
     elif seen.now - fallback.first.now >= WINDOW_SECONDS and _speed(fallback.first, seen):
         speed = _speed(fallback.first, seen)
         part = _CROWDED_PART if fallback.cause is Cause.CROWDED else 1 / 2
         if speed * part < fallback.peer_speed:
             return _excuse_peers(budget, seen, max(speed, fallback.peer_speed))
-        budget = replace(budget, hub_speed=speed)
+        budget = replace(budget, origin_speed=speed)
         fallback = replace(fallback, faster=True)
         if seen.received_bytes > 2 * speed * (seen.now - seen.began_at):
-            # The peers have saved more than they have cost, as they do if a fleet shares the hub.
+            # The peers have saved more than they have cost, as they do if a fleet shares the
+            # origin.
             budget = replace(budget, lost_seconds=0)
             fallback = replace(
                 fallback, until=min(fallback.until, fallback.began_at + FALLBACK_SECONDS)
@@ -429,14 +435,14 @@ def _measure_hub(budget: StallBudget, fallback: OriginFallback, seen: Observatio
 
 
 def _excuse_peers(budget: StallBudget, seen: Observation, speed: float) -> StallBudget:
-    """Return the state for going back to the peers after the hub has proved not clearly faster.
+    """Return the state for going back to the peers after the origin has proved not clearly faster.
 
-    `speed` is the higher of the hub's and the peers' bytes per second.
+    `speed` is the higher of the origin's and the peers' bytes per second.
     """
     age = seen.now - seen.began_at
     if speed < FASTER * CRAWL_BYTES_PER_SECOND:
-        # So slow a hub excuses crawling peers. It is measured again, at ever longer intervals.
-        return StallBudget((seen,), hub_speed=speed, hub_slow_until=seen.now + age)
+        # So slow an origin excuses crawling peers. It is measured again, at ever longer intervals.
+        return StallBudget((seen,), origin_speed=speed, origin_slow_until=seen.now + age)
     # The peers may have recovered just before the fallback. Their cost until then still counts.
     late_seconds = max(age - seen.received_bytes / speed, 0)
     return StallBudget((seen,), min(budget.lost_seconds, late_seconds), speed)

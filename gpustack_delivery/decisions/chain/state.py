@@ -49,17 +49,17 @@ class Neighbour:
         silent: whether its latest response is overdue, so that this is the report before it.
         held_bytes: how many bytes it has.
         has_new_bytes: whether it has bytes that this node lacks and can read now.
-        is_root: whether it reads from the hub or from ready nodes, or has finished.
+        is_root: whether it reads from the origin or from ready nodes, or has finished.
         source: the node that it follows, or "".
         downstream: its first downstream peer, or "".
         last: the node at the end of the chain behind that downstream peer.
-        has_hub: whether it could read from the hub.
+        has_origin: whether it could read from the origin.
         preparing: whether it has yet to list the files and count the bytes that it has.
         whole_only: whether nothing can be read from it until it has the whole tree. That is true of
             any plugin that implements only the contract's routes.
         passed: the nodes that it passes over.
         slow: see `ChainState.slow`.
-        can_help: whether it would download a share from the hub (see `shares`).
+        can_help: whether it would download a share from the origin (see `shares`).
         helps: whether it does so now.
         has_helpers: whether it is a root that has given shares away.
         read_ahead_bytes: how many bytes it has received out of order, and cannot pass on yet.
@@ -75,7 +75,7 @@ class Neighbour:
     source: str = ""
     downstream: str = ""
     last: str = ""
-    has_hub: bool = True
+    has_origin: bool = True
     preparing: bool = False
     whole_only: bool = False
     passed: Collection[str] = ()
@@ -113,20 +113,20 @@ class ChainFacts:
         held_bytes: how many bytes the node has hashed.
         received_bytes: how many bytes have arrived, hashed or not. Speeds are measured by this
             number, because one slow source can block the hashing of a faster source's bytes.
-        has_hub: whether the artifact has a hub to read from.
+        has_origin: whether the artifact has an origin to read from.
         others: the other nodes that download the tree, in the order of `search_order`.
         ready: the nodes that have the tree and have not failed, in the order of `reading_order`.
         see: returns a node's report, and asks the node if necessary. It returns None if the node
             has failed or is not downloading the tree.
         position: how many downloading nodes precede this one.
-        knows_chain: returns whether the facts are complete enough to turn to the hub. The lookup
+        knows_chain: returns whether the facts are complete enough to turn to the origin. The lookup
             must be recent, and late enough to show all nodes that started with this one, and peers
             must not be failing in numbers for lack of the API server.
         zones: the zone of each node that has one; empty if zones are not used.
         missing: how many bytes of each share the node lacks (see `shares`).
-        other_tree_nodes: the nodes that send files of other trees in place of the hub.
+        other_tree_nodes: the nodes that send files of other trees in place of the origin.
         stalled: whether `stall_budget` counts the present time as lost to peers.
-        fallback: set while `stall_budget` keeps the node at the hub.
+        fallback: set while `stall_budget` keeps the node at the origin.
         began_at: when its first period ended.
         share: the share that the node downloads for a root, or None.
         unlisted: whether its own status did not show this download at the latest lookup.
@@ -139,7 +139,7 @@ class ChainFacts:
     size_bytes: int
     held_bytes: int
     received_bytes: int
-    has_hub: bool
+    has_origin: bool
     others: Sequence[str]
     ready: Sequence[str]
     see: Callable[[str], Neighbour | None]
@@ -164,7 +164,7 @@ class ChainFacts:
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """Where to read: from one downloading node, from ready nodes, or from the hub. Or nowhere.
+    """Where to read: from one downloading node, from ready nodes, or from the origin. Or nowhere.
 
     Args:
         branch: whether the node begins a branch, and so is meant to be a second downstream peer.
@@ -172,7 +172,7 @@ class Sources:
 
     followed: str = ""
     ready: tuple[str, ...] = ()
-    hub: bool = False
+    origin: bool = False
     branch: bool = False
 
     @property
@@ -215,7 +215,7 @@ class Loss:
 
 @dataclass(frozen=True, slots=True)
 class Sharing:
-    """How a root shares the download from the hub (see `shares`).
+    """How a root shares the download from the origin (see `shares`).
 
     Args:
         helpers: the node that downloads each share that the root has given away.
@@ -239,7 +239,7 @@ class Sharing:
 
     @property
     def own_speed(self) -> float:
-        """Return the bytes per second that the root itself gets from the hub, or 0 at first."""
+        """Return the bytes per second that the root itself gets from the origin, or 0 at first."""
         if not self.own_seconds:
             return 0
         return self.own_bytes / self.own_seconds
@@ -253,9 +253,10 @@ class ChainState:
         moved_at: when `held_bytes` last changed.
         probe: the additional source that the node reads from during this period, to measure it.
         probe_skips: the nodes that it will pass over if the probe succeeds. Empty without a probe.
-        probe_share: the only share that the probe requests from the hub, or None for all of them.
-        needs_lookup: whether the caller must look up the nodes before this one may use the hub.
-        stranded: whether the node has no hub, and no other node can give it more bytes.
+        probe_share: the only share that the probe requests from the origin, or None for all of
+            them.
+        needs_lookup: whether the caller must look up the nodes before this one may use the origin.
+        stranded: whether the node has no origin, and no other node can give it more bytes.
         slow_until: until when the node belongs at the end of the chain, because it was passed over
             or could not keep up; 0 otherwise. This expires because the node may recover, or may
             have been no slower than the others.
@@ -294,7 +295,7 @@ class ChainState:
     @property
     def is_root(self) -> bool:
         """Return whether the node is the chain's root, and so reads from outside the chain."""
-        return self.sources.hub or bool(self.sources.ready)
+        return self.sources.origin or bool(self.sources.ready)
 
 
 def is_behind(held_bytes: int, other_bytes: int, size_bytes: int) -> bool:

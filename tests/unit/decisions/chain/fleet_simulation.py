@@ -59,14 +59,14 @@ class _Blocked(Exception):
 
 
 class Fleet(Network):
-    """A simulation of `count` nodes that download one tree from the hub and from each other.
+    """A simulation of `count` nodes that download one tree from the origin and from each other.
 
     `nodes` lists them in the order in which they pass the tree on to each other, ignoring zones.
     Set `zones` before they start.
 
     Args:
         seconds: how long the tree takes through one link.
-        hub_rate: the bytes per second that the hub sends to all nodes together.
+        origin_rate: the bytes per second that the origin sends to all nodes together.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Fleet(Network):
         seed: int,
         count: int,
         seconds: float,
-        hub_rate: float = LINK,
+        origin_rate: float = LINK,
         *,
         sharded: bool = False,
     ) -> None:
@@ -84,7 +84,7 @@ class Fleet(Network):
         self.sizes = (int(seconds * LINK / files),) * files
         self.size = sum(self.sizes)
         self.tick = TICK
-        self.hub_rate = hub_rate
+        self.origin_rate = origin_rate
         self.peer_sync = True
         self.token_seconds = CACHE_TTL_SECONDS
         self.now = 0.0
@@ -102,8 +102,8 @@ class Fleet(Network):
 
     @property
     def copies(self) -> float:
-        """Return how many times the hub has sent the tree."""
-        return sum(node.hub_sent for node in self.nodes) / self.size
+        """Return how many times the origin has sent the tree."""
+        return sum(node.origin_sent for node in self.nodes) / self.size
 
     @cached_property
     def _labels(self) -> dict[str, str]:
@@ -157,7 +157,7 @@ class Fleet(Network):
                         self._steer(node)
                     self._watch(node)
                 else:
-                    node.in_use = (Sources(hub=True),)
+                    node.in_use = (Sources(origin=True),)
             for node in running:  # in order, because news of a stall passes many nodes in a tick
                 with suppress(_Blocked):
                     self._poll(node)
@@ -363,7 +363,7 @@ class Fleet(Network):
             size_bytes=self.size,
             held_bytes=node.held,
             received_bytes=node.held,
-            has_hub=True,
+            has_origin=True,
             others=node.others,
             ready=[name for name in node.ready if node.skipped.get(name, 0) <= self.now],
             see=see,
@@ -382,7 +382,9 @@ class Fleet(Network):
     # A node's watchdog.
 
     def _use(self, node: Node, state: ChainState) -> None:
-        if not (node.stall_budget.fallback or (node.in_use[0].hub and state.sources == Sources())):
+        if not (
+            node.stall_budget.fallback or (node.in_use[0].origin and state.sources == Sources())
+        ):
             node.in_use = (state.sources, state.probe)
             node.helpers = state.sharing.helpers
             node.probe_share = state.probe_share
@@ -396,7 +398,7 @@ class Fleet(Network):
                 node.stall_budget, source_stalled=seen.source_stalled
             )
             if node.stall_budget.fallback:
-                node.in_use = (Sources(hub=True),)
+                node.in_use = (Sources(origin=True),)
                 node.helpers = {}
                 node.probe_share = None
         stall = node.stall_budget.stall
@@ -415,10 +417,10 @@ class Fleet(Network):
         return Observation(
             now=self.now,
             began_at=node.starts_at,
-            received_bytes=node.held - round(node.extra_hub_bytes),
+            received_bytes=node.held - round(node.extra_origin_bytes),
             missing_bytes=self.size - node.held,
             backlog_bytes=backlog,
-            at_hub=node.in_use[0].hub and any(self._from_hub(node)),
+            at_origin=node.in_use[0].origin and any(self._from_origin(node)),
             has_source=heard or backlog > 0,
             source_stalled=stalled if heard else None,
             peer_failed=bool(node.failing),

@@ -20,14 +20,14 @@ from tests.network.faults import Fault, Link, Way
 
 LINK: Final = 1e9
 """The default speed of a node's link in bytes per second, in each direction."""
-HUB: Final = "hub"
+ORIGIN: Final = "origin"
 SILENT: Final = (Way.DROPPED, Way.ONE_DIRECTION)
 ANSWERS: Final = (None, Way.CRAWLING, Way.LARGE_LOST)  # a small request still succeeds
 
 
 @dataclass(eq=False)
 class Node:
-    """The state of a simulated node. `down`, `up` and `from_hub` are speeds in bytes per second."""
+    """A simulated node. `down`, `up` and `from_origin` are speeds in bytes per second."""
 
     name: str
     place: int
@@ -35,14 +35,16 @@ class Node:
     dies_at: float = inf
     down: float = LINK
     up: float = LINK
-    from_hub: float = LINK
+    from_origin: float = LINK
     faults: dict[Link, Fault] = field(default_factory=dict)
     knows_zones: bool = True  # False stands for an older plugin
     status_delay: float = 1
     held: int = 0
     offsets: tuple[int, ...] = ()
-    hub_sent: float = 0
-    extra_hub_bytes: float = 0  # from the hub while mainly using peers, as a helper or to try it
+    origin_sent: float = 0
+    extra_origin_bytes: float = (
+        0  # from the origin while mainly using peers, as a helper or to try it
+    )
     done: bool = False
     done_at: float = inf
     status: str = ""
@@ -96,7 +98,7 @@ class Network:
     tick: float
     sizes: tuple[int, ...]
     size: int
-    hub_rate: float
+    origin_rate: float
     token_seconds: float
     zones: dict[str, object]
     crossed_bytes: float
@@ -134,12 +136,12 @@ class Network:
         peers = {name: self._by_name[name].offsets for one in node.in_use for name in one.nodes}
         return peers | {name: node.announced.get(name, node.offsets) for name in polled if name}
 
-    def _from_hub(self, node: Node) -> list[int]:
-        """Return how many bytes of each file a node may request from the hub."""
+    def _from_origin(self, node: Node) -> list[int]:
+        """Return how many bytes of each file a node may request from the origin."""
         missing = list(map(sub, self.sizes, node.offsets))
-        if node.in_use[-1].hub and node.probe_share is not None:
+        if node.in_use[-1].origin and node.probe_share is not None:
             return [size if share == node.probe_share else 0 for share, size in enumerate(missing)]
-        if node.in_use[0].hub or node.in_use[-1].hub:
+        if node.in_use[0].origin or node.in_use[-1].origin:
             return [0 if share in node.helpers else size for share, size in enumerate(missing)]
         helps = self.now < node.lease_ends_at and node.in_use[0].nodes
         if helps and shares.may_fetch(node.lease, missing, self.size):
@@ -153,12 +155,12 @@ class Network:
             fault = peer.faults.get(Link.PEER) or node.faults.get(Link.PEER)
             rate = _rate(node.down, self._way_between(node, peer), fault)
             yield name, beyond(offsets, node.offsets), rate
-        if any(missing := self._from_hub(node)):
+        if any(missing := self._from_origin(node)):
             way = self._way(node, Link.HUB)
             fault = node.faults.get(Link.HUB)
-            rate = _rate(min(node.from_hub, node.down), way, fault)
+            rate = _rate(min(node.from_origin, node.down), way, fault)
             part = min(rate * self.tick / sum(missing), 1)
-            yield HUB, [ceil(size * part) for size in missing], rate
+            yield ORIGIN, [ceil(size * part) for size in missing], rate
 
     def _move(self, running: list[Node]) -> None:
         """Transfer one tick's bytes, dividing each link's bandwidth evenly among its users."""
@@ -175,7 +177,7 @@ class Network:
             self._receive(node, {n: (sizes[n], new) for n, new, _ in offers[node] if n in sizes})
             if self.zones:
                 zone = self.zones.get(node.name)
-                far = (name for name in sizes if name != HUB and self.zones.get(name) != zone)
+                far = (name for name in sizes if name != ORIGIN and self.zones.get(name) != zone)
                 self.crossed_bytes += sum(sizes[name] for name in far)
 
     def _serve(self, asked: dict[Node, dict[str, float]]) -> dict[Node, dict[str, float]]:
@@ -185,7 +187,7 @@ class Network:
             for name in filter(sizes.get, sizes):
                 readers[name][node] = sizes[name]
         for name, sizes in readers.items():
-            rate = self.hub_rate if name == HUB else self._by_name[name].up
+            rate = self.origin_rate if name == ORIGIN else self._by_name[name].up
             for node, size in _fair(rate * self.tick, sizes).items():
                 sent[node][name] = size
         return sent
@@ -193,16 +195,16 @@ class Network:
     def _receive(self, node: Node, downloads: dict[str, tuple[float, list[int]]]) -> None:
         """Add the received bytes to each file, up to the largest offset that a source has."""
         gains = []
-        from_hub = 0.0
+        from_origin = 0.0
         for file in range(len(self.sizes)):
             parts = {name: size * new[file] / sum(new) for name, (size, new) in downloads.items()}
             offered = sum(parts.values())
             gains.append(min(offered, max(new[file] for _, new in downloads.values())))
-            from_hub += parts.get(HUB, 0) * gains[-1] / offered if offered else 0
+            from_origin += parts.get(ORIGIN, 0) * gains[-1] / offered if offered else 0
         part = min(node.down * self.tick / sum(gains), 1)
-        node.hub_sent += from_hub * part
-        if not node.in_use[0].hub:
-            node.extra_hub_bytes += from_hub * part
+        node.origin_sent += from_origin * part
+        if not node.in_use[0].origin:
+            node.extra_origin_bytes += from_origin * part
         node.offsets = tuple(map(add, node.offsets, (round(gain * part) for gain in gains)))
         node.held = sum(node.offsets)
         if node.held == self.size:

@@ -14,7 +14,7 @@ SIZE = 100_000_000
 def test_lost_time_is_not_counted_twice_while_a_chain_recovers():
     """The time that a node counts as lost to slow peers never exceeds the time that has passed.
 
-    Its source has switched from a slow peer to the hub, but passes on the first bytes seconds
+    Its source has switched from a slow peer to the origin, but passes on the first bytes seconds
     later.
     """
     budget = StallBudget()
@@ -76,8 +76,8 @@ def test_a_source_that_keeps_passing_on_half_is_blamed_in_the_end():
     assert _causes(range(0, 90, 6), range(0, 180, 12)) == {Cause.SOURCE}
 
 
-def _fallback_after_a_slow_chain(*, stops_at, reported_at, hub_fails_at=inf):
-    """Return the second at which a node leaves a slow, then silent peer for the hub, or None."""
+def _fallback_after_a_slow_chain(*, stops_at, reported_at, origin_fails_at=inf):
+    """Return the second at which a node leaves a slow, then silent peer for the origin, or None."""
     budget = StallBudget()
     for now in range(40):
         received = min(now, stops_at) * 5 * 10**6
@@ -89,7 +89,7 @@ def _fallback_after_a_slow_chain(*, stops_at, reported_at, hub_fails_at=inf):
             has_source=True,
             source_stalled=now >= reported_at,
             position=5,
-            confirmed_at=min(now, hub_fails_at),
+            confirmed_at=min(now, origin_fails_at),
         )
         budget = observe(budget, seen)
         if budget.fallback:
@@ -98,12 +98,14 @@ def _fallback_after_a_slow_chain(*, stops_at, reported_at, hub_fails_at=inf):
 
 
 @pytest.mark.parametrize("reported_at", range(7, 14))
-def test_an_outage_of_a_slow_hub_needs_a_confirmation_of_its_own(reported_at):
-    """A node does not leave its stalled peer for a hub that last answered before the stall.
+def test_an_outage_of_a_slow_origin_needs_a_confirmation_of_its_own(reported_at):
+    """A node does not leave its stalled peer for an origin that last answered before the stall.
 
-    Far down a chain of peers, the report of the hub's outage arrives before the bytes stop.
+    Far down a chain of peers, the report of the origin's outage arrives before the bytes stop.
     """
-    assert _fallback_after_a_slow_chain(stops_at=8, reported_at=reported_at, hub_fails_at=4) is None
+    assert (
+        _fallback_after_a_slow_chain(stops_at=8, reported_at=reported_at, origin_fails_at=4) is None
+    )
 
 
 def test_the_time_in_a_slow_chain_counts_if_the_chain_then_stops():
