@@ -96,9 +96,9 @@ _INTRODUCTION: Final = """# Benchmark results
 <!-- Made by `make docs` from docs/performance.json; an edit here is lost. -->
 
 These are all [stored results](../performance.json), each with the limit that applied at its commit.
-[Benchmarks](../benchmarks.md) has a summary, the scenarios and the method. The ratio is ours divided
-by theirs, and if a row has one, the limit applies to it. It is the median of the rounds' ratios, so
-it may differ from the quotient of the two columns."""
+[Benchmarks](../benchmarks.md) has a summary, the scenarios and the method.
+The ratio is ours divided by theirs, and if a row has one, the limit applies to it. It is the median
+of the rounds' ratios, so it may differ from the quotient of the two columns."""
 _BLOCK: Final = re.compile(r"(<!-- figures: ([a-z ]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _ABSENT: Final = "no result is stored"
 

@@ -48,10 +48,10 @@ def run(args: argparse.Namespace) -> int:
                 try:
                     manifest = export_tree(root, digest, medium, hashing)
                     sys.stderr.write(f"exported {digest}, {format_size(manifest.size_bytes)}\n")
-                except TreeRemovedError as fault:
+                except TreeRemovedError as error:
                     if args.digest:
                         raise
-                    sys.stderr.write(f"skipped: {fault}\n")
+                    sys.stderr.write(f"skipped: {error}\n")
     except BrokenPipeError:
         raise
     except OSError as error:

@@ -129,8 +129,8 @@ def _remove_partials(path: Path, named: Sequence[str], output: str) -> int:
     known = {*partial_digests(owner.root), *unfinished_imports(owner.root)}
     try:
         digests = sorted(select_among(known, named, "no such partial download"))
-    except ConfigurationError as fault:
-        raise ConfigurationError(f"--remove-partials: {fault}; --dry-run lists them") from None
+    except ConfigurationError as error:
+        raise ConfigurationError(f"--remove-partials: {error}; --dry-run lists them") from None
     verdicts = [one for digest in digests for one in owner.ask(RemovePartial(digest)).verdicts]
     _show_removals(verdicts, output)
     return int(bool(named) and not all(verdict.removed for verdict in verdicts))

@@ -150,13 +150,13 @@ def run(args: argparse.Namespace) -> int:
         if download.not_reused:
             warn(f"the source is needed for {download.not_reused}")
         raise
-    except DiskError as fault:
-        raise _unwritable(folder, fault) from fault
-    except AttemptError as fault:
-        raise _download_failed(fault, source.sent) from fault
-    except HostError as fault:
-        if isinstance(fault.__cause__, OSError):  # a failed sync, whose message speaks of a node
-            raise _unwritable(folder, fault) from fault
+    except DiskError as error:
+        raise _unwritable(folder, error) from error
+    except AttemptError as error:
+        raise _download_failed(error, source.sent) from error
+    except HostError as error:
+        if isinstance(error.__cause__, OSError):  # a failed sync, whose message speaks of a node
+            raise _unwritable(folder, error) from error
         raise
     except OSError as error:
         raise _unwritable(folder, error) from error
@@ -170,13 +170,13 @@ def _names_commit(source: str, commit: str) -> bool:
     return source.lower().endswith(f"@{commit}")
 
 
-def _download_failed(fault: AttemptError, credential_note: str) -> HostError:
-    why = str(fault)
-    if fault.detail:
-        why += f" ({fault.detail})"
-    if fault.reason is FailureReason.ACCESS_DENIED:
+def _download_failed(error: AttemptError, credential_note: str) -> HostError:
+    why = str(error)
+    if error.detail:
+        why += f" ({error.detail})"
+    if error.reason is FailureReason.ACCESS_DENIED:
         why += credential_note
-    why = with_remedy(why, fault.cause, OF_COMMAND)
+    why = with_remedy(why, error.cause, OF_COMMAND)
     return HostError(f"{why}; what has arrived is kept for the next run")
 
 
@@ -189,17 +189,17 @@ class _RequestedSource:
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args
         self._listed: tuple[Revision, Manifest] | None = None
-        self._fault: SourceError | None = None
+        self._error: SourceError | None = None
         self.sent = ""
 
     def listing(self, digest: str | None) -> tuple[Revision, Manifest]:
-        if self._fault:
-            raise self._fault
+        if self._error:
+            raise self._error
         if self._listed is None:
             try:
                 revision = list_revision(self._args, folders=False)
-            except SourceError as fault:
-                self._fault = fault
+            except SourceError as error:
+                self._error = error
                 raise
             self._listed = revision, select(self._args, revision.entries, revision.paths)
             self.sent = revision.sent

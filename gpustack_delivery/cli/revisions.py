@@ -283,24 +283,24 @@ def _list_repository(args: argparse.Namespace, *, folders: bool) -> Revision:
     access = _access(kind, args.endpoint)
     try:
         found = _list(kind, access, repository, revision, login.token, args)
-    except SourceError as fault:
-        message = _describe_failure(fault, access.endpoint(kind), repository)
-        if fault.reason is ResolutionReason.ACCESS_DENIED:
+    except SourceError as error:
+        message = _describe_failure(error, access.endpoint(kind), repository)
+        if error.reason is ResolutionReason.ACCESS_DENIED:
             message += sent
         # A mistyped folder looks like a repository without an owner, such as gpt2.
         if could_be_folder and "/" not in repository:
             message += _NOT_A_FOLDER.format(args.source)
-        raise SourceError(fault.reason, message).because(fault.cause) from None
+        raise SourceError(error.reason, message).because(error.cause) from None
     return replace(found, sent=sent)
 
 
-def _describe_failure(fault: SourceError, endpoint: str, repository: str) -> str:
+def _describe_failure(error: SourceError, endpoint: str, repository: str) -> str:
     server = redacted_url(endpoint)
-    if fault.host not in server:  # a redirect has led to another host
-        server = fault.host
-    message = f"{server} {repository} {fault.route}".rstrip() + f": {fault}"
-    if fault.root_error:
-        message += f" ({fault.root_error})"
+    if error.host not in server:  # a redirect has led to another host
+        server = error.host
+    message = f"{server} {repository} {error.route}".rstrip() + f": {error}"
+    if error.root_error:
+        message += f" ({error.root_error})"
     return message
 
 

@@ -1,6 +1,6 @@
 """Validates hub endpoints, proxies, repositories, images and object names.
 
-Each `…_problem` returns an error message, or "" for a valid value. A URL may hold a password, so a
+Each `…_problem` returns a message, or None for a valid value. A URL may hold a password, so a
 message quotes at most its scheme, or the names in an address at Azure.
 """
 

@@ -53,8 +53,8 @@ def read_endpoints(text: str, options: Mapping[str, str]) -> dict[str, NamedEndp
             if endpoint.name in found:
                 raise ValueError("has the name of an earlier one")
             found[endpoint.name] = endpoint
-        except ValueError as fault:
-            raise ValueError(f"must list [NAME=]URL entries, but number {number} {fault}") from None
+        except ValueError as error:
+            raise ValueError(f"must list [NAME=]URL entries, but number {number} {error}") from None
     return found
 
 

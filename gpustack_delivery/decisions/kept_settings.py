@@ -180,9 +180,9 @@ def in_force(
     if copy.exists:
         lost = _lost(stored, replace(copy, values=last_valid), environment)
     wanted = {**lost, **stored.values}
-    faults = check(effective(wanted, environment))
-    valid = _rolled_back(wanted, faults, last_valid)
-    if _NO_PROXY in faults and not effective(wanted, environment)[_PROXY]:
+    problems = check(effective(wanted, environment))
+    valid = _rolled_back(wanted, problems, last_valid)
+    if _NO_PROXY in problems and not effective(wanted, environment)[_PROXY]:
         # A proxy that is switched off needs no exceptions, so invalid ones do not hold it back.
         valid.pop(_PROXY, None)
         if _PROXY in wanted:
@@ -192,7 +192,7 @@ def in_force(
     kept = KeptSettings(valid, stored.uid, frozenset(lost), protecting, exists=True)
     invalid = {}
     blocked: dict[SourceKind, str] = {}
-    for name, fault in faults.items():
+    for name, problem in problems.items():
         shown = ", ".join(f'{one}="{values[one]}"' for one in falls_back_with(name))
         effect = f"the last valid value stays in force: {shown}"
         exposed = _exposed_sources(name, effective(wanted, environment), protecting)
@@ -204,7 +204,7 @@ def in_force(
                 "the worker contacts no source that it applies to until it is corrected, and nodes "
                 f"get {shown}"
             )
-        invalid[name] = f"{name} {fault}; {effect}"
+        invalid[name] = f"{name} {problem}; {effect}"
         blocked |= dict.fromkeys(exposed, invalid[name])
     odd = {key: f"{key} {why}; it is in force" for key, why in implausible_values(values).items()}
     return SettingsInForce(values, kept, invalid, odd, blocked)

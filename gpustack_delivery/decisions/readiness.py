@@ -70,7 +70,7 @@ def refusal(volume: VolumeAttributes, artifact: ModelArtifact | None) -> str | N
         manifest_digest=volume.digest,
         layout=volume.layout,
         by_name=volume.by_name,
-        attribute_fault=volume.fault,
+        attribute_problem=volume.problem,
     )
     try:
         authorize(request, _ANY_KUBELET, artifact)
@@ -84,7 +84,7 @@ def never_mounts(volume: VolumeAttributes, artifact: ModelArtifact | None) -> bo
 
     A Pod's volumes are immutable, and a recreated artifact never gets the old UID back.
     """
-    if volume.fault:
+    if volume.problem:
         return True
     if volume.by_name:
         return False

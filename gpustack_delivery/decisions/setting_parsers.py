@@ -125,10 +125,10 @@ def parse_image(text: str) -> str:
     return _checked(text, plain_text_problem)
 
 
-def _checked(text: str, fault_of: Callable[[str], str | None]) -> str:
-    fault = fault_of(text)
-    if fault:
-        raise ValueError(fault)
+def _checked(text: str, problem_of: Callable[[str], str | None]) -> str:
+    problem = problem_of(text)
+    if problem:
+        raise ValueError(problem)
     return text
 
 
@@ -152,17 +152,17 @@ def check_proxy(text: str) -> str | None:
     """Return why a valid URL is unlikely to be a proxy's, or None."""
     if not text:
         return None
-    fault = _check_url(text)
-    if not fault and (urlsplit(text).path.strip("/") or re.search("[?#]", text)):
+    problem = _check_url(text)
+    if not problem and (urlsplit(text).path.strip("/") or re.search("[?#]", text)):
         return "must be the proxy alone, as in http://proxy.example:3128, not a page or PAC file"
-    return fault
+    return problem
 
 
 def check_endpoint(text: str, hub: str) -> str | None:
     """Return why a valid URL is unlikely to be the base URL of `hub` or a mirror, or None."""
-    fault = _check_url(text)
-    if fault:
-        return fault
+    problem = _check_url(text)
+    if problem:
+        return problem
     parts = urlsplit(text)
     public = PUBLIC_HUBS.get(parts.hostname or "", "")
     if public and hub not in public:

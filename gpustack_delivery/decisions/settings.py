@@ -328,26 +328,26 @@ def check(values: Mapping[str, str]) -> dict[str, str]:
 
     Rule: OP-SET-01.
     """
-    faults = {}
+    problems = {}
     for setting in SETTINGS:
         try:
             setting.value(values)
-        except ValueError as fault:
-            faults[setting.name] = str(fault)
+        except ValueError as error:
+            problems[setting.name] = str(error)
     high = HIGH_WATERMARK.name
     low = LOW_WATERMARK.name
-    if not {high, low} & faults.keys() and int(values[low]) >= int(values[high]):
-        faults[high] = f"must be above {low}"
-    return faults
+    if not {high, low} & problems.keys() and int(values[low]) >= int(values[high]):
+        problems[high] = f"must be above {low}"
+    return problems
 
 
 def implausible_values(values: Mapping[str, str]) -> dict[str, str]:
     """Return a message for each Setting whose value is valid but looks like a mistake, by name."""
-    faults = check(values)
+    problems = check(values)
     found = {
         setting.name: setting.implausible(values[setting.name])
         for setting in SETTINGS
-        if setting.implausible and setting.name not in faults
+        if setting.implausible and setting.name not in problems
     }
     return {name: text for name, text in found.items() if text}
 
@@ -393,12 +393,12 @@ def check_seeds(environment: Mapping[str, str]) -> None:
     Raises:
         ConfigurationError: a seed is invalid; the message names the variable and the check.
     """
-    faults = check(effective({}, environment))
+    problems = check(effective({}, environment))
     for setting in SETTINGS:
-        if setting.name in faults:
+        if setting.name in problems:
             raise ConfigurationError(
                 f"{setting.seed_variable} (the seed of the Setting {setting.name}) "
-                f"{faults[setting.name]}"
+                f"{problems[setting.name]}"
             )
 
 

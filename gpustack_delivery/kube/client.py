@@ -20,7 +20,7 @@ import urllib3.util
 
 from gpustack_delivery.api_types.resources import Json, Resource
 from gpustack_delivery.errors import KubeError, UnreachableError
-from gpustack_delivery.kube.responses import decode, fault_of, page_of
+from gpustack_delivery.kube.responses import decode, error_of, page_of
 from gpustack_delivery.kube.streams import (
     TRANSPORT_ERRORS,
     ForwardedResponse,
@@ -224,7 +224,7 @@ class KubeClient:
         with self._abortable():
             response = self._authorized(forwarded, timeout_seconds)
         if response.status == 401:  # our credentials were rejected, not the caller's
-            raise _fault(response)
+            raise _error(response)
         return ForwardedResponse(response)
 
     @contextmanager
@@ -257,7 +257,7 @@ class KubeClient:
         forwarded = ForwardedRequest(call.method, target, headers, body, call.server)
         response = self._authorized(forwarded, seconds)
         if response.status >= 300:
-            raise _fault(response)
+            raise _error(response)
         return response
 
     def _authorized(self, forwarded: ForwardedRequest, seconds: float) -> Any:
@@ -300,6 +300,6 @@ def _present(**query: str) -> dict[str, str]:
     return {name: value for name, value in query.items() if value}
 
 
-def _fault(response: Any) -> KubeError:
+def _error(response: Any) -> KubeError:
     wait = response.headers.get("Retry-After", "")
-    return fault_of(response.status, drain(response), retry_after=wait)
+    return error_of(response.status, drain(response), retry_after=wait)

@@ -81,13 +81,13 @@ class Outage:
             self.reason = "the Kubernetes API does not answer"
             self._since = self._clock.monotonic()
 
-    def failed(self, fault: KubeError) -> None:
+    def failed(self, error: KubeError) -> None:
         """Record why the request has failed.
 
         Throttling is no outage, or a busy server would make every node unready at once.
         """
-        self.reason = str(fault)
-        if fault.code == HTTPStatus.TOO_MANY_REQUESTS:
+        self.reason = str(error)
+        if error.code == HTTPStatus.TOO_MANY_REQUESTS:
             self.end()
 
     def end(self) -> None:
@@ -150,8 +150,8 @@ class Contact(BackgroundThread):
         try:
             with deadline_in(_RESPONSE_SECONDS):  # a crawling response evades the socket's timeout
                 self._heartbeat()
-        except KubeError as fault:
-            self._own.failed(fault)
+        except KubeError as error:
+            self._own.failed(error)
             return self._own.ended
         except Exception as error:  # noqa: BLE001 - without this thread, no outage would end
             _log.error("heartbeat failed with an internal error: %s", describe_defect(error))

@@ -73,8 +73,8 @@ class EventRecorder:
             try:
                 if event is None or not self._repeat(event, namespace, message):
                     event = self._write(resource, involved, kind, reason, message)
-            except KubeError as fault:
-                _log.info("an Event %s cannot be written: %s %s", reason, fault, fault.detail)
+            except KubeError as error:
+                _log.info("an Event %s cannot be written: %s %s", reason, error, error.detail)
                 return
             self._recorded[key] = event
             while len(self._recorded) > _CACHE_SIZE:

@@ -42,8 +42,8 @@ class Kubeconfig:
         """Reload the file to pick up a rotated token; return whether that succeeded."""
         try:
             self._load()
-        except ConfigurationError as fault:  # perhaps half written: keep the old configuration
-            _log.error("%s", fault)
+        except ConfigurationError as error:  # perhaps half written: keep the old configuration
+            _log.error("%s", error)
             return False
         return True
 

@@ -87,7 +87,7 @@ class Informer(Generic[Record]):
         self._restarted_at = -inf
         self._version = ""  # only the informer's thread uses this and the next two fields
         self._rested_at = -inf
-        self._last_fault: type[KubeError] | None = None
+        self._last_error: type[KubeError] | None = None
         self._thread = threading.Thread(
             target=self._run, name=f"informer:{selection.resource.plural}", daemon=True
         )
@@ -175,11 +175,11 @@ class Informer(Generic[Record]):
                 # Relist at once, unless the version that expired came from a fresh list.
                 self._version = ""
                 good = not fresh
-            except KubeError as fault:
-                self.outage.failed(fault)
-                self._log_fault(fault)
+            except KubeError as error:
+                self.outage.failed(error)
+                self._log_error(error)
                 good = False
-                retry_after = fault.retry_after_seconds
+                retry_after = error.retry_after_seconds
             except Exception as error:  # noqa: BLE001 - a dead thread means a stale cache
                 _log.error("informer failed with an internal error: %s", describe_defect(error))
                 self._version = ""
@@ -192,15 +192,15 @@ class Informer(Generic[Record]):
             self._wait(max(jittered, retry_after), lambda: self._stopping)
             backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
-    def _log_fault(self, fault: KubeError) -> None:
+    def _log_error(self, error: KubeError) -> None:
         """Log a new kind of failure as a warning, and its repetitions at debug level."""
-        if self._last_fault is type(fault):
+        if self._last_error is type(error):
             level = logging.DEBUG
         else:
             level = logging.WARNING
         kind = self._selection.resource.plural
-        self._last_fault = type(fault)
-        _log.log(level, "watch of %s lost: %s (%s)", kind, fault, fault.detail)
+        self._last_error = type(error)
+        _log.log(level, "watch of %s lost: %s (%s)", kind, error, error.detail)
 
     def _list_after_rest(self) -> None:
         self._wait(self._rested_at - self._clock.monotonic(), lambda: self._stopping)
@@ -251,9 +251,9 @@ class Informer(Generic[Record]):
         """Apply a watch's events until it ends; return whether there were any."""
         watch = self._kube.watch(self._selection, self._version)
         self.outage.end()
-        if self._last_fault is not None:
+        if self._last_error is not None:
             _log.info("watch of %s resumed", self._selection.resource.plural)
-            self._last_fault = None
+            self._last_error = None
         with self._changed:
             self._watch = watch
             stopping = self._stopping

@@ -108,9 +108,9 @@ class Elector:
             try:
                 held = self._acquire_or_renew()
                 lost = not held
-            except KubeError as fault:
+            except KubeError as error:
                 # A failed request leaves a leader in place until its deadline.
-                _log.warning("the Lease cannot be acquired or renewed: %s %s", fault, fault.detail)
+                _log.warning("the Lease cannot be acquired or renewed: %s %s", error, error.detail)
             except Exception as error:  # noqa: BLE001 - the replica must stay in the election
                 _log.error("the election failed with an internal error: %s", describe_defect(error))
             with self._changed:
@@ -204,5 +204,5 @@ class Elector:
             if spec.get("holderIdentity") == self._identity:
                 freed = spec | {"holderIdentity": "", "leaseDurationSeconds": 1}
                 self._kube.update(LEASES, lease | {"spec": freed})
-        except KubeError as fault:
-            _log.info("the Lease cannot be released and will expire: %s %s", fault, fault.detail)
+        except KubeError as error:
+            _log.info("the Lease cannot be released and will expire: %s %s", error, error.detail)

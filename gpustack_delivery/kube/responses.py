@@ -1,7 +1,7 @@
 """Decodes Kubernetes API responses: objects, watch events and errors.
 
-A Status message may name namespaces and objects, so it goes only into a fault's `detail`. The
-fault's text is the status code and reason.
+A Status message may name namespaces and objects, so it goes only into an error's `detail`. The
+error's text is the status code and reason.
 """
 
 from __future__ import annotations
@@ -67,13 +67,13 @@ def parse_watch_event(line: bytes) -> WatchEvent:
     return WatchEvent(str(event.get("type", "")), event["object"])
 
 
-def fault_of(code: int, body: bytes, *, retry_after: str = "") -> KubeError:
-    """Return the fault for an error response; its body need not be a Status."""
+def error_of(code: int, body: bytes, *, retry_after: str = "") -> KubeError:
+    """Return the exception for an error response; its body need not be a Status."""
     status = decode(body) or {"message": body[:500].decode("utf-8", "replace")}
-    fault = _from_status(code, status)
+    error = _from_status(code, status)
     if retry_after.isdecimal():
-        fault.retry_after_seconds = min(float(retry_after), LONGEST_RETRY_AFTER_SECONDS)
-    return fault
+        error.retry_after_seconds = min(float(retry_after), LONGEST_RETRY_AFTER_SECONDS)
+    return error
 
 
 def _from_status(code: int, status: Json) -> KubeError:

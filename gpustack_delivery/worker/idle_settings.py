@@ -38,8 +38,8 @@ def idle_settings(
     found = dict(_of_the_proxy(values))
     try:
         found.update(_of_the_nodes(kube, namespace, values, stored))
-    except KubeError as fault:
-        _log.warning("the Settings' effects are not checked: %s %s", fault, fault.detail)
+    except KubeError as error:
+        _log.warning("the Settings' effects are not checked: %s %s", error, error.detail)
     return {setting.name: f"{setting.name} {why}" for setting, why in found.items()}
 
 

@@ -273,8 +273,8 @@ class Worker:
         for _ in range(_START_ATTEMPTS):
             try:
                 return attempt()
-            except (UnreachableError, ConflictError) as fault:
-                _log.warning("waiting for the Kubernetes API: %s %s", fault, fault.detail)
+            except (UnreachableError, ConflictError) as error:
+                _log.warning("waiting for the Kubernetes API: %s %s", error, error.detail)
             if self._stopping.wait(_START_PAUSE_SECONDS):
                 break
         return attempt()

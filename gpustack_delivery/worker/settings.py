@@ -82,8 +82,8 @@ def missing_namespaces(kube: Kube, policy: str) -> str | None:
         existing = {one["metadata"]["name"] for one in list_all(kube, NAMESPACES)}
     except ValueError:
         return None
-    except KubeError as fault:
-        _log.warning("the policy's namespaces are not checked: %s %s", fault, fault.detail)
+    except KubeError as error:
+        _log.warning("the policy's namespaces are not checked: %s %s", error, error.detail)
         return None
     missing = sorted(named.difference(existing))
     if not missing:
@@ -194,8 +194,8 @@ class Settings(BackgroundThread):
                 step()
                 step = self._save
                 pause = _RESYNC_SECONDS
-            except KubeError as fault:
-                self._not_kept(f"the copy of the Settings is not read or saved: {_why(fault)}")
+            except KubeError as error:
+                self._not_kept(f"the copy of the Settings is not read or saved: {_why(error)}")
                 pause = _RETRY_SECONDS
             until = self._clock.monotonic() + pause
             with self._changed:
@@ -259,14 +259,14 @@ class Settings(BackgroundThread):
 
         try:
             write(kept.to_wire())
-        except InvalidError as fault:
+        except InvalidError as error:
             if not kept.values:
                 raise
             largest = max(kept.values, key=lambda name: len(kept.values[name]))
             write(kept.to_wire(unchanged=largest))
             self._not_kept(
                 f"the Setting {largest} is in force, but would be lost with the Secret; shorten "
-                f"its value, because saving a copy of it was refused: {_why(fault)}"
+                f"its value, because saving a copy of it was refused: {_why(error)}"
             )
 
     def _not_kept(self, message: str) -> None:
@@ -334,5 +334,5 @@ class Settings(BackgroundThread):
         self._events.record(SECRETS, secret, kind, reason, message)
 
 
-def _why(fault: KubeError) -> str:
-    return ": ".join(filter(None, (str(fault), fault.detail)))
+def _why(error: KubeError) -> str:
+    return ": ".join(filter(None, (str(error), error.detail)))

@@ -87,15 +87,15 @@ class SignatureCheck:
             for bundle in _bundles(revision):
                 try:
                     found[self._signer(revision, bundle)] = None
-                except SourceError as fault:
-                    if fault.reason is not ResolutionReason.NOT_SIGNED:
+                except SourceError as error:
+                    if error.reason is not ResolutionReason.NOT_SIGNED:
                         raise
-                    refusal = refusal or fault
+                    refusal = refusal or error
                 if found and len(found) == len(self.signers):
                     break
-        except SourceError as fault:
-            if refusal is None or fault.reason is not refusal.reason:
-                refusal = fault
+        except SourceError as error:
+            if refusal is None or error.reason is not refusal.reason:
+                refusal = error
         if self.required and not found:
             raise refusal or not_signed(_absence(revision.paths))
         return tuple(found)
@@ -134,8 +134,8 @@ def _later_bundles(revision: ListedRevision) -> Iterator[bytes]:
                 repository, commit, token, FileSelection(Patterns((SIGNATURE,)))
             )
             yield from (_read(later, entry) for entry in listed)
-    except SourceError as fault:
-        if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE:
+    except SourceError as error:
+        if error.reason is ResolutionReason.SOURCE_UNAVAILABLE:
             raise
 
 

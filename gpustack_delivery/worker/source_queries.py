@@ -92,8 +92,8 @@ class SourceQuery:
             )
             if self.check is not None:
                 return self._list(client, resolved.revision)
-        except SourceError as fault:
-            gone = fault.reason is ResolutionReason.REVISION_NOT_FOUND
+        except SourceError as error:
+            gone = error.reason is ResolutionReason.REVISION_NOT_FOUND
             if not gone or source.revision == resolved.revision or source.kind.record.overwritten:
                 raise
             # The commit is gone. If the repository's history was squashed, the same files exist at
@@ -111,8 +111,8 @@ class SourceQuery:
         """
         try:
             anew = self._list(client, "")
-        except SourceError as fault:
-            if fault.reason not in _DELETED:
+        except SourceError as error:
+            if error.reason not in _DELETED:
                 raise
             return None
         if not isinstance(anew, ResolvedRevision) or anew.revision == old:
@@ -124,10 +124,10 @@ class SourceQuery:
         """List a bucket again, and tell changed content from deleted or forbidden content."""
         try:
             outcome = self._list(client, commit)
-        except SourceError as fault:
-            if fault.reason not in _DIFFERENT:
+        except SourceError as error:
+            if error.reason not in _DIFFERENT:
                 raise
-            outcome = StepFailure(fault.reason, str(fault))
+            outcome = StepFailure(error.reason, str(error))
         if not (isinstance(outcome, StepFailure) and outcome.reason in _DIFFERENT):
             return outcome
         present = client.list_present(

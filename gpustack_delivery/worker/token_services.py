@@ -87,7 +87,7 @@ class TokenService(ABC):
         form = urlencode(self._form(token, session))
         response = post_form(self._http, self._url, form.encode())
         if response.status != 200:
-            raise self._fault(response)
+            raise self._failure(response)
         issued = self._issued(response, now)
         if issued is None:
             raise unavailable(
@@ -115,7 +115,7 @@ class TokenService(ABC):
     def _advice(self, said: str, *, denied: bool) -> tuple[str, str]:
         """Return what an error that the service has explained means, and what to do about it."""
 
-    def _fault(self, response: HttpResponse) -> SourceError:
+    def _failure(self, response: HttpResponse) -> SourceError:
         code, said = self._error(response)
         why = f"HTTP {response.status} {code or ''}".rstrip() + quote_server(said)
         if not code or response.status >= 500:

@@ -73,7 +73,7 @@ def prefetches_artifacts_of_any_namespace(
 
 @breaks("MP-PLC-04")
 def accepts_any_placement(patch: Patch) -> None:
-    patch.setattr(verdicts, "fault_of", lambda _: None)
+    patch.setattr(verdicts, "placement_problem", lambda _: None)
 
 
 @breaks("MP-PLC-05")

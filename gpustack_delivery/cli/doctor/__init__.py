@@ -86,11 +86,11 @@ def _findings(args: argparse.Namespace, clock: Clock) -> Iterator[Finding]:
     cache = Path(args.cache_root)
     try:
         kube, _ = open_cluster(args)
-    except ConfigurationError as fault:
+    except ConfigurationError as error:
         if args.kubeconfig or args.context or args.namespace:
             raise
         yield from check_machine(kubelet, cache)  # these checks need no cluster
-        yield Finding("API server", ok=False, message=str(fault), remedy="give --kubeconfig")
+        yield Finding("API server", ok=False, message=str(error), remedy="give --kubeconfig")
         return
     with closing(kube):
         yield from check_machine(kubelet, cache)

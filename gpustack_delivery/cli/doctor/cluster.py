@@ -62,7 +62,7 @@ from gpustack_delivery.cli.shell import command
 from gpustack_delivery.errors import KubeError, NotFoundError
 from gpustack_delivery.kube.client import KubeClient
 from gpustack_delivery.kube.objects import get_or_none
-from gpustack_delivery.kube.responses import decode, fault_of
+from gpustack_delivery.kube.responses import decode, error_of
 from gpustack_delivery.ports import Clock, ForwardedRequest
 from gpustack_delivery.worker.public_api.registration import API_SERVICES
 
@@ -192,13 +192,13 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
     raw = reply.read()
     if reply.status < 300:
         return "they answer"
-    fault = fault_of(reply.status, raw)
-    if lacks_permission(fault):
-        raise fault
-    if "failed calling webhook" in fault.detail and MODEL_ARTIFACTS.group in fault.detail:
-        raise unreachable_worker(installation, fault.detail, "webhook")
-    message = f"not tried, since no ModelArtifact can be created: {fault.detail or fault}"
-    if (isinstance(fault, NotFoundError) and not fault.reason) or "definition" in fault.detail:
+    error = error_of(reply.status, raw)
+    if lacks_permission(error):
+        raise error
+    if "failed calling webhook" in error.detail and MODEL_ARTIFACTS.group in error.detail:
+        raise unreachable_worker(installation, error.detail, "webhook")
+    message = f"not tried, since no ModelArtifact can be created: {error.detail or error}"
+    if (isinstance(error, NotFoundError) and not error.reason) or "definition" in error.detail:
         raise ProblemError(message, "see the line `definitions`")
     raise ProblemError(message, f"if only {namespace} is affected, choose another with --namespace")
 

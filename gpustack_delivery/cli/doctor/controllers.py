@@ -38,16 +38,16 @@ def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[ProblemE
         path = f"{PODS.path(namespace, pod['metadata']['name'], 'log')}?{_RECENT}"
         try:
             log += kube.get_raw(path, timeout_seconds=_TIMEOUT_SECONDS).decode(errors="replace")
-        except KubeError as fault:
-            if fault.code in (404, 501):  # the Pod has just gone, or the cluster is emulated
+        except KubeError as error:
+            if error.code in (404, 501):  # the Pod has just gone, or the cluster is emulated
                 continue
-            message = f"a worker's log cannot be read: {fault.detail or fault}"
+            message = f"a worker's log cannot be read: {error.detail or error}"
             raise NoticeError(message, "look for `failed` in it", show_log) from None
     times: dict[tuple[str, str], list[float]] = {}
     errors = {}
-    for time, name, key, error in controller.read_failures(log):
+    for time, name, key, why in controller.read_failures(log):
         times.setdefault((name, key), []).append(parse_time(time))
-        errors[name, key] = error
+        errors[name, key] = why
     failing: dict[str, list[str]] = {}
     for (name, key), found in times.items():
         if _still_fails(found, now):

@@ -80,9 +80,9 @@ def named(names: Sequence[str]) -> str:
     return abbreviate(names, limit=_NAMED)
 
 
-def lacks_permission(fault: KubeError) -> bool:
+def lacks_permission(error: KubeError) -> bool:
     """Return whether a request was refused because the caller lacks an RBAC permission."""
-    return isinstance(fault, ForbiddenError) and bool(_LACKS_PERMISSION.search(fault.detail))
+    return isinstance(error, ForbiddenError) and bool(_LACKS_PERMISSION.search(error.detail))
 
 
 def check_each(name: str, run: Callable[[], Iterable[ProblemError | str]]) -> Iterator[Finding]:
@@ -105,21 +105,21 @@ def check(name: str, run: Callable[[], str]) -> Finding:
         return _finding(name, run())
     except ProblemError as problem:
         return _finding(name, problem)
-    except KubeError as fault:
-        message = ": ".join(filter(None, (str(fault), fault.detail)))
+    except KubeError as error:
+        message = ": ".join(filter(None, (str(error), error.detail)))
         remedy = "correct the error that the API server reports"
-        if lacks_permission(fault):
-            message = fault.detail
+        if lacks_permission(error):
+            message = error.detail
             remedy = "run doctor as a cluster administrator"
-        elif fault.code == 401:
+        elif error.code == 401:
             remedy = "log in again, or correct the kubeconfig"
-        elif not 400 <= fault.code < 500:
+        elif not 400 <= error.code < 500:
             remedy = "check that the API server is running and reachable from here"
-    except ConfigurationError as fault:
-        message = str(fault)
+    except ConfigurationError as error:
+        message = str(error)
         remedy = "correct the Settings, or this process's environment"
-    except DeliveryError as fault:
-        message = str(fault)
+    except DeliveryError as error:
+        message = str(error)
         remedy = "run this as root on the node, or in the plugin's container"
     except Exception as error:  # noqa: BLE001 - the other checks are still worth making
         _log.error("the check %s failed: %s", name, describe_defect(error))

@@ -139,11 +139,11 @@ def _invalid(
 def _unusable_ca_bundle(
     kube: Kube, namespace: str, values: Mapping[str, str]
 ) -> Iterator[ProblemError]:
-    fault = _ca_problem(kube, namespace, values)
-    if fault:
+    problem = _ca_problem(kube, namespace, values)
+    if problem:
         name = values[CA_BUNDLE.name]
         yield ProblemError(
-            f"{fault}, so nothing is resolved, downloaded or collected",
+            f"{problem}, so nothing is resolved, downloaded or collected",
             f"correct the Setting {CA_BUNDLE.name}, or create it from your file ca.crt",
             command("kubectl create configmap {} -n {} --from-file=ca.crt", name, namespace),
         )

@@ -81,8 +81,8 @@ def _server(kube: Kube, namespace: str, access: SourceAccess, url: str) -> str:
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         try:
             status = http.call("GET", f"{url}/", follow=False, limit_bytes=0).status
-        except TransportError as fault:
-            raise _no_answer(url, via, str(fault), fault.cause) from None
+        except TransportError as error:
+            raise _no_answer(url, via, str(error), error.cause) from None
     if status > 501:
         raise _no_answer(url, via, f"HTTP {status}", cause_of_status(status))
     return f"{url} answers {via}"
@@ -109,9 +109,9 @@ def _hub(
         try:
             # This repository does not exist: a refusal shows that the hub is reachable.
             client.resolve("gpustack/doctor", "main", None)
-        except SourceError as fault:
-            if fault.reason is ResolutionReason.SOURCE_UNAVAILABLE or fault.cause is Cause.WEB_PAGE:
-                raise _no_answer(endpoint, via, str(fault), fault.cause) from None
+        except SourceError as error:
+            if error.reason is ResolutionReason.SOURCE_UNAVAILABLE or error.cause is Cause.WEB_PAGE:
+                raise _no_answer(endpoint, via, str(error), error.cause) from None
         return f"{endpoint} answers {via}{_files(http, client, kind, artifacts)}"
 
 
@@ -148,8 +148,8 @@ def _first_byte(http: Http, url: str, signer: Signer | None) -> str:
         host = urlsplit(found).netloc
         token = signer if found == url else unsigned(signer)
         response = http.call("GET", found, token=token, headers=_FIRST_BYTE, limit_bytes=0)
-    except TransportError as fault:
-        raise _no_files(host, str(fault), fault.cause) from None
+    except TransportError as error:
+        raise _no_files(host, str(error), error.cause) from None
     if response.status >= 300:
         raise _no_files(host, f"HTTP {response.status}", cause_of_status(response.status))
     if is_web_page(response.headers):

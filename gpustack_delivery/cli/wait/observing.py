@@ -121,11 +121,11 @@ class Poller:
         self._others.forget_claims()
         try:
             self._last = [*map(self._named, self._targets), *self._selected()]
-        except KubeError as fault:
-            passing = isinstance(fault, UnreachableError) or fault.code == 429 or fault.code >= 500
+        except KubeError as error:
+            passing = isinstance(error, UnreachableError) or error.code == 429 or error.code >= 500
             if not (self._last and passing):
-                raise KubeError(fault.detail or str(fault)) from None
-            return [replace(one, stage=Stage.WAITING, text=str(fault)) for one in self._last]
+                raise KubeError(error.detail or str(error)) from None
+            return [replace(one, stage=Stage.WAITING, text=str(error)) for one in self._last]
         return self._last
 
     def _named(self, target: Target) -> Observation:
@@ -218,7 +218,7 @@ class Poller:
         return seen
 
     def _obstacle(self, volume: VolumeAttributes) -> Readiness | None:
-        if volume.fault or not volume.artifact:
+        if volume.problem or not volume.artifact:
             artifact = None
         else:
             artifact = self._artifact(volume.artifact)

@@ -38,15 +38,15 @@ def describe_unused(patterns: Patterns, paths: Sequence[str]) -> str | None:
 def _describe_each(patterns: Patterns, paths: Sequence[str]) -> Iterator[str]:
     unignored = [path for path in paths if Patterns(ignore=patterns.ignore).keeps(path)]
     for pattern in patterns.allow:
-        fault = _describe(pattern, unignored, patterns.allow)
-        if fault:
+        problem = _describe(pattern, unignored, patterns.allow)
+        if problem:
             if _matches_any(pattern, paths) and not _matches_any(pattern, unignored):
-                fault = "matches only files that ignorePatterns leave out"
-            yield f"{quoted(pattern)} in allowPatterns {fault}"
+                problem = "matches only files that ignorePatterns leave out"
+            yield f"{quoted(pattern)} in allowPatterns {problem}"
     for pattern in patterns.ignore:
-        fault = _describe(pattern, paths, patterns.ignore)
-        if fault:
-            yield f"{quoted(pattern)} in ignorePatterns {fault}"
+        problem = _describe(pattern, paths, patterns.ignore)
+        if problem:
+            yield f"{quoted(pattern)} in ignorePatterns {problem}"
 
 
 def _describe(pattern: str, paths: Sequence[str], listed: Sequence[str]) -> str | None:

@@ -44,7 +44,7 @@ def claimed(volume: Mapping[str, Any]) -> VolumeAttributes | None:
             problem = object_name_problem(artifact)
             if problem:
                 problem = f"the ModelArtifact's name after {prefix} {problem}"
-            return VolumeAttributes(artifact, layout=layout, by_name=True, fault=problem)
+            return VolumeAttributes(artifact, layout=layout, by_name=True, problem=problem)
     return None
 
 

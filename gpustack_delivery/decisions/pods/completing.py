@@ -43,7 +43,7 @@ class IncompleteVolume:
     artifact: str
     given: Mapping[str, str]
     has_secret: bool
-    fault: str | None = None
+    problem: str | None = None
 
     @property
     def path(self) -> str:
@@ -70,15 +70,15 @@ def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
             has_secret = source.get(_SECRET_REF) is not None
             name = attributes[ATTRIBUTE_ARTIFACT]
             read = read_attributes(attributes)
-            fault = read.fault if read.by_name else None
-            found.append(IncompleteVolume(index, name, given, has_secret, fault))
+            problem = read.problem if read.by_name else None
+            found.append(IncompleteVolume(index, name, given, has_secret, problem))
     return tuple(found)
 
 
 def name_denial(volume: IncompleteVolume) -> Denial | None:
     """Return a denial if the artifact's name is invalid, or the volume also has `artifactName`."""
-    if volume.fault:
-        return Denial(volume.field, volume.fault)
+    if volume.problem:
+        return Denial(volume.field, volume.problem)
     problem = object_name_problem(volume.artifact)
     if not problem:
         return None

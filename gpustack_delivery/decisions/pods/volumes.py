@@ -48,7 +48,7 @@ class VolumeAttributes:
         artifact: the artifact's name, in either form.
         by_name: the volume has `artifactName`. It accepts any UID, and any digest unless it has
             one.
-        fault: why a volume with these attributes can never be mounted, or "".
+        problem: why a volume with these attributes can never be mounted, or None.
         ignored: a warning about unknown attributes that do not prevent the mount, or "".
         secret: the name in `nodePublishSecretRef`, if the volume was read from a Pod.
     """
@@ -58,7 +58,7 @@ class VolumeAttributes:
     digest: str = ""
     layout: str = ""
     by_name: bool = False
-    fault: str | None = None
+    problem: str | None = None
     ignored: str = ""
     secret: str = ""
 
@@ -86,7 +86,7 @@ def read_attributes(attributes: Mapping[str, str]) -> VolumeAttributes:
         digest=attributes.get(ATTRIBUTE_DIGEST, ""),
         layout=attributes.get(ATTRIBUTE_LAYOUT, ""),
         by_name=by_name,
-        fault=problem,
+        problem=problem,
         ignored=ignored,
     )
 

@@ -59,7 +59,7 @@ def derive(deployments: Iterable[ModelDeployment], artifact_name: str) -> tuple[
     return tuple(sorted({name for found in using for name in found.instance_types}))
 
 
-def fault_of(placement: Placement) -> str | None:
+def placement_problem(placement: Placement) -> str | None:
     """Return why a placement is invalid, None if it is valid.
 
     Rule: MP-PLC-04.
@@ -85,7 +85,7 @@ def matcher(
         kinds: the cluster's InstanceTypes by name; a name that is not among them adds no node.
         derived: the InstanceTypes to use if the placement is empty.
     """
-    if fault_of(placement):
+    if placement_problem(placement):
         return lambda _labels: False
     if placement.node_selector is not None:
         return placement.node_selector.matches

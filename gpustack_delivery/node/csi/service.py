@@ -179,6 +179,6 @@ def _read(request: Any) -> MountRequest:
         pod_uid=context.get("csi.storage.k8s.io/pod.uid", ""),
         layout=attributes.layout,
         by_name=attributes.by_name,
-        attribute_fault=attributes.fault,
+        attribute_problem=attributes.problem,
         ignored_attributes=attributes.ignored,
     )

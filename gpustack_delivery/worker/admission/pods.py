@@ -101,8 +101,8 @@ def _source_of(
     """
 
     def lookup(kube: Kube) -> Json | str | None:
-        if wanted.fault:
-            return wanted.fault
+        if wanted.problem:
+            return wanted.problem
         # The worker may list claims but not get them. A claim that is being deleted does not count,
         # because no new Pod can start with it.
         found = list_all(kube, CLAIMS, namespace, field_selector=f"metadata.name={claim}")

@@ -149,8 +149,8 @@ class Webhooks:
         except DeniedError as denied:
             self._observer.reviewed(target, "denied")
             return _denied(review, denied.denials)
-        except KubeError as fault:
-            refusal = self._lookup_failed(target, fault)
+        except KubeError as error:
+            refusal = self._lookup_failed(target, error)
             # A failed preference must never block a Pod. `failurePolicy: Ignore` does not cover an
             # explicit denial, so the Pod has to be allowed here.
             if route == "placement":
@@ -182,18 +182,18 @@ class Webhooks:
             return _refused(400, "BadRequest", message)
         try:
             denials = rule(review, lookups)
-        except KubeError as fault:
-            return self._lookup_failed(target, fault)
+        except KubeError as error:
+            return self._lookup_failed(target, error)
         if denials:
             self._observer.reviewed(target, "denied")
             return _denied(review, denials)
         self._observer.reviewed(target, "allowed")
         return {"allowed": True}
 
-    def _lookup_failed(self, target: str, fault: KubeError) -> Json:
-        _log.warning("a review of %s failed: %s %s", target, fault, fault.detail)
+    def _lookup_failed(self, target: str, error: KubeError) -> Json:
+        _log.warning("a review of %s failed: %s %s", target, error, error.detail)
         self._observer.reviewed(target, "failed")
-        return _refused(500, "InternalError", f"the worker cannot validate this now: {fault}")
+        return _refused(500, "InternalError", f"the worker cannot validate this now: {error}")
 
     def _complete_volumes(self, review: Review, lookups: LookupGroup) -> list[Json]:
         """Return the patch that fills in the Pod's model volumes that name only their artifact.

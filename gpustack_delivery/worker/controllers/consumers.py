@@ -169,8 +169,8 @@ class Consumers:
                 self._kube.create(PODS, body, plan.owner.metadata.namespace)
             except AlreadyExistsError:
                 requeue = _RETRY_SECONDS  # not in the cache yet, or not ours
-            except (InvalidError, ForbiddenError) as fault:
-                message = f"the Pod {name} is refused: {fault.detail or fault}"
+            except (InvalidError, ForbiddenError) as error:
+                message = f"the Pod {name} is refused: {error.detail or error}"
                 self._warn(plan.owner, "FailedCreate", message)
                 raise
         return requeue

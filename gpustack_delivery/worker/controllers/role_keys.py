@@ -197,17 +197,17 @@ class RoleKeys(Reconciler):
             else:
                 self._fill(key, secret)
                 return None
-        except (KubeError, ConfigurationError) as fault:
-            message = str(fault)
-            if _is_refusal(fault):
+        except (KubeError, ConfigurationError) as error:
+            message = str(error)
+            if _is_refusal(error):
                 message += "; the ServiceAccount must exist, and the Secret must not be immutable"
             else:
                 reason = ResolutionReason.SOURCE_UNAVAILABLE
                 answered = False
-        except SourceError as fault:
-            reason = fault.reason
-            answered = fault.answered
-            message = with_remedy(fault.with_host(), fault.cause, OF_ARTIFACT)
+        except SourceError as error:
+            reason = error.reason
+            answered = error.answered
+            message = with_remedy(error.with_host(), error.cause, OF_ARTIFACT)
         message = f"the Secret {name} cannot be given keys: {message}"
         return StepFailure(reason, message, from_source=False, answered=answered)
 
@@ -226,9 +226,9 @@ class RoleKeys(Reconciler):
         try:
             return is_granted(account, secret, self._bound_roles(namespace))
         # Only an administrator can fix the worker's own permissions, so this must not revoke.
-        except ForbiddenError as fault:
+        except ForbiddenError as error:
             raise ConfigurationError(
-                f"{fault}; an administrator lets the worker list roles, clusterroles and "
+                f"{error}; an administrator lets the worker list roles, clusterroles and "
                 "rolebindings, as the chart does"
             ) from None
 
@@ -261,14 +261,14 @@ def _is_denial(failure: StepFailure | None) -> bool:
     return failure is not None and failure.reason is ResolutionReason.ACCESS_DENIED
 
 
-def _is_refusal(fault: Exception) -> bool:
+def _is_refusal(error: Exception) -> bool:
     """Return whether the API server rejected a request because of the tenant's setup.
 
     A 401 concerns the worker's own credentials, and an error without a reason comes from a proxy.
     """
-    if not isinstance(fault, ForbiddenError | NotFoundError | InvalidError):
+    if not isinstance(error, ForbiddenError | NotFoundError | InvalidError):
         return False
-    return bool(fault.reason) and fault.code != 401
+    return bool(error.reason) and error.code != 401
 
 
 def _fingerprint(keys: Token) -> bytes:

@@ -83,8 +83,8 @@ class AccessReviewer:
         try:
             reply = self._forwarder.forward(forwarded, timeout_seconds=REVIEW_SECONDS)
             raw = reply.read()
-        except KubeError as fault:
-            raise _review_failed() from fault
+        except KubeError as error:
+            raise _review_failed() from error
         if reply.status >= 300:
             raise _review_failed()
         status = msgspec.json.decode(raw).get("status") or {}

@@ -172,8 +172,8 @@ class ProgressApi:
                 plugin.address, plugin.secure_port, timeout_seconds=LIVE_SECONDS
             )
             downloads = msgspec.json.decode(raw, type=_Downloads).downloads
-        except (HostError, msgspec.DecodeError, msgspec.ValidationError) as fault:
-            _log.info("no live reading of a download: %s", fault)
+        except (HostError, msgspec.DecodeError, msgspec.ValidationError) as error:
+            _log.info("no live reading of a download: %s", error)
             return None
         for download in downloads:
             if download.digest == digest:

@@ -188,9 +188,9 @@ class PublicApi:
             return self._route(request)
         except StatusError as error:
             return status_response(error)
-        except KubeError as fault:
-            _log.warning("the public API cannot answer: %s %s", fault, fault.detail)
-            return status_response(_as_status_error(fault))
+        except KubeError as error:
+            _log.warning("the public API cannot answer: %s %s", error, error.detail)
+            return status_response(_as_status_error(error))
 
     def _route(self, request: Request) -> Response:
         """Authenticate a request, authorize it and pass it to its handler.
@@ -225,16 +225,16 @@ class PublicApi:
         return self._models.handle(target, request, lambda: self._access.allows(caller, create))
 
 
-def _as_status_error(fault: KubeError) -> StatusError:
+def _as_status_error(error: KubeError) -> StatusError:
     """Map a failure of the worker's own API request to the client's error."""
-    match fault:
+    match error:
         case UnreachableError():
-            return unavailable(f"{fault}; try again")
+            return unavailable(f"{error}; try again")
         case ConflictError():
-            return StatusError(409, "Conflict", f"{fault}; read it again")
+            return StatusError(409, "Conflict", f"{error}; read it again")
         case InvalidError():
-            return StatusError(422, "Invalid", fault.detail or str(fault))
+            return StatusError(422, "Invalid", error.detail or str(error))
         case ForbiddenError():
             message = "the worker itself may not do this: apply the RBAC rules of its version"
             return StatusError(500, "InternalError", message)
-    return StatusError(500, "InternalError", str(fault))
+    return StatusError(500, "InternalError", str(error))

@@ -260,15 +260,15 @@ class SettingsStore:
         return self._kube.create(SECRETS, secret, self.namespace)
 
 
-def _invalid(edit: Edit, fault: str) -> StatusError:
-    cause = {"reason": "FieldValueInvalid", "message": fault, "field": "spec.value"}
+def _invalid(edit: Edit, problem: str) -> StatusError:
+    cause = {"reason": "FieldValueInvalid", "message": problem, "field": "spec.value"}
     details = {
         "name": edit.name,
         "group": _RESOURCE.group,
         "kind": _RESOURCE.kind,
         "causes": [cause],
     }
-    message = f'{_RESOURCE.kind}.{_RESOURCE.group} "{edit.name}" is invalid: spec.value: {fault}'
+    message = f'{_RESOURCE.kind}.{_RESOURCE.group} "{edit.name}" is invalid: spec.value: {problem}'
     return StatusError(422, "Invalid", message, details=details)
 
 

@@ -102,7 +102,7 @@ def test_a_request_without_a_required_csi_field_is_malformed(
         ({"ephemeral": False}, "inline ephemeral"),
         ({"access": AccessType.BLOCK}, "mount capability"),
         ({"access": AccessType.UNSET}, "mount capability"),
-        ({"attribute_fault": "two names"}, "attributes are invalid: two names"),
+        ({"attribute_problem": "two names"}, "attributes are invalid: two names"),
         ({"layout": "Flat"}, "must be Files or HuggingFaceCache, or be left out: 'Flat'"),
         ({"target": "/etc"}, "kubelet directory"),
         (

@@ -338,7 +338,7 @@ def _remedy_for_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None
         "give new Pods a volume that has artifactName in place of artifact and artifactUID, and "
         "the same other attributes"
     )
-    if volume.fault:
+    if volume.problem:
         return "correct the volume for new Pods"
     if artifact is None:
         create = "create the ModelArtifact, with an expectedDigest if its hub cannot be reached"

@@ -71,7 +71,7 @@ def test_crossed_watermarks_of_a_store_keep_the_last_pair() -> None:
     crossed = store("a", {}, watermarks={"highPercent": 50, "lowPercent": 60})
     merged = merge(DEFAULTS, [crossed], GPU, None, DEFAULT_SPEC)
     assert merged.spec == replace(DEFAULT_SPEC, store="a")
-    assert "watermark" in merged.faults[0]
+    assert "watermark" in merged.problems[0]
     assert merge(DEFAULTS, [crossed], GPU, None, None).spec == merged.spec
 
 
@@ -80,7 +80,7 @@ def test_broken_selector_freezes_only_its_own_nodes() -> None:
     broken = store("a", {"matchExpressions": [{"key": "x", "operator": "Near"}]})
     inside = merge(DEFAULTS, [broken], GPU, None, replace(DEFAULT_SPEC, store="a"))
     assert inside.spec is None
-    assert "ModelStore a" in inside.faults[0]
+    assert "ModelStore a" in inside.problems[0]
     outside = merge(DEFAULTS, [broken], GPU, None, DEFAULT_SPEC)
     assert outside.spec == DEFAULT_SPEC
 

@@ -23,12 +23,12 @@ FAILURE = entry(ModelState.FAILED, reason="DigestMismatch", message="a file diff
 
 
 def summary(
-    *states: TargetState, fault: str = "", of: ModelArtifact | None = None
+    *states: TargetState, problem: str = "", of: ModelArtifact | None = None
 ) -> TargetSummary:
     """Return the summary of a prefetch whose target nodes n0, n1, … are in these states."""
     named = {f"n{number}": state for number, state in enumerate(states)}
     entries = {name: FAILURE for name, found in named.items() if found is FAILED}
-    return TargetSummary(of or artifact(), named, entries, fault)
+    return TargetSummary(of or artifact(), named, entries, problem)
 
 
 def condition(status: PrefetchStatus, kind: str) -> tuple[str, str, str]:
@@ -45,7 +45,7 @@ def condition(status: PrefetchStatus, kind: str) -> tuple[str, str, str]:
         (summary(READY, LAPSED), ("False", "Delivered", "1 of 2 nodes are ready")),
         (summary(READY, WAITING), ("True", "Delivering", "1 of 2 nodes are ready")),
         (summary(READY, FAILED), ("True", "Delivering", "1 of 2 nodes are ready")),
-        (summary(fault="both"), ("False", "PlacementInvalid", "both")),
+        (summary(problem="both"), ("False", "PlacementInvalid", "both")),
         (
             summary(),
             ("False", "NoTargets", "no node is a target; nothing is delivered until one is"),

@@ -11,8 +11,8 @@ from gpustack_delivery.api_types.selector import Requirement, Selector
 from gpustack_delivery.decisions.prefetches.placement import (
     covers,
     expand,
-    fault_of,
     matcher,
+    placement_problem,
 )
 
 OS = {"kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}
@@ -68,5 +68,5 @@ def test_every_kind_of_placement_expands_to_sorted_node_names() -> None:
     ],
 )
 def test_an_invalid_placement_matches_no_node(placement: Placement, words: str) -> None:
-    assert words in fault_of(placement)
+    assert words in placement_problem(placement)
     assert expand(matcher(placement, {}, ()), NODES) == ()
