@@ -1,10 +1,10 @@
 """A small, strict, threaded HTTP/1.1 server, plain or TLS, and the certificates for it."""
 
 from gpustack_delivery.httpd.messages import (
-    Body,
     FileSlice,
     Handler,
     Headers,
+    HttpError,
     Request,
     Response,
     ServerLimits,
@@ -12,10 +12,10 @@ from gpustack_delivery.httpd.messages import (
 from gpustack_delivery.httpd.server import Server, wildcard_address
 
 __all__ = [
-    "Body",
     "FileSlice",
     "Handler",
     "Headers",
+    "HttpError",
     "Request",
     "Response",
     "Server",

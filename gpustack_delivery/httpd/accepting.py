@@ -31,12 +31,7 @@ class ConnectionPoller:
         self._epoll.register(self._wake, select.EPOLLIN)
         self._lock = threading.Lock()
         self._closers: dict[int, Callable[[], None]] = {}
-        self._stopped = False
-
-    @property
-    def stopping(self) -> bool:
-        """Whether `stop` was called."""
-        return self._stopped
+        self.stopping = False
 
     def serve(self, admit: Callable[[socket.socket], bool]) -> None:
         """Pass each new socket to `admit` until `stop`; retry one that it does not take.
@@ -45,7 +40,7 @@ class ConnectionPoller:
         """
         paused = False
         waiting: socket.socket | None = None
-        while not self._stopped:
+        while not self.stopping:
             timeout = _PAUSE_SECONDS if paused else None
             events = self._epoll.poll(timeout)
             for descriptor, _ in events:
@@ -73,7 +68,7 @@ class ConnectionPoller:
         """Call `close` from the accepting thread when the other end hangs up, and at `stop`."""
         descriptor = sock.fileno()
         with self._lock:
-            if not self._stopped:
+            if not self.stopping:
                 self._closers[descriptor] = close
                 self._epoll.register(descriptor, select.EPOLLRDHUP | select.EPOLLONESHOT)
                 return
@@ -89,7 +84,7 @@ class ConnectionPoller:
     def stop(self) -> None:
         """End `serve`, and call the `close` callback of every watched socket."""
         with self._lock:
-            self._stopped = True
+            self.stopping = True
             closers = list(self._closers.values())
             self._closers.clear()
         os.eventfd_write(self._wake, 1)

@@ -12,11 +12,9 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, Protocol
+from typing import Protocol
 
 from gpustack_delivery.httpd.messages import HttpError, ServerLimits
-
-RETRY_SECONDS: Final = 1
 
 
 class BodyOwner(Protocol):
@@ -65,7 +63,7 @@ class BodyBudget:
                 self._evict_slow(size, began)
             if self._free < size:
                 message = "too many large requests are being read or answered; try again"
-                raise HttpError(503, message, retry_seconds=RETRY_SECONDS)
+                raise HttpError(503, message, ("Retry-After", "1"))
             self._free -= size
             self._held[holder] = (time.monotonic(), size)
 

@@ -114,14 +114,14 @@ def read_pair(certificates: bytes, key: bytes, names: tuple[str, str]) -> KeyPai
     Raises:
         ValueError: a file is unusable; the message begins with its name.
     """
-    at_fault = names[0]
+    blamed = names[0]
     try:
         pems = dict.fromkeys(read_certificates(certificates))
         unordered = [x509.load_pem_x509_certificate(pem.encode()) for pem in pems]
-        at_fault = names[1]
+        blamed = names[1]
         private = read_key(key)
     except ValueError as error:
-        raise ValueError(f"{at_fault} {error}") from None
+        raise ValueError(f"{blamed} {error}") from None
     chain = [each for each in unordered if each.public_key() == private.public_key()][:1]
     if not chain:
         raise ValueError(

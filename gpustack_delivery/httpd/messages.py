@@ -9,25 +9,22 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, BinaryIO, TypeAlias
+from typing import Any, BinaryIO, Self, TypeAlias
 
 
 class Headers:
     """Header fields in the order of their arrival. Names are case-insensitive."""
 
-    __slots__ = ("_index", "_pairs")
-
     def __init__(self, pairs: Sequence[tuple[str, str]] = ()) -> None:
         self._pairs = tuple(pairs)
-        index: dict[str, list[str]] = {}
+        self._index: dict[str, list[str]] = {}
         for name, value in self._pairs:
-            index.setdefault(name.lower(), []).append(value)
-        self._index = index
+            self._index.setdefault(name.lower(), []).append(value)
 
-    def get(self, name: str, default: str | None = None) -> str | None:
-        """Return the first value of a field, or the default."""
+    def get(self, name: str) -> str | None:
+        """Return the first value of a field, or None."""
         values = self._index.get(name.lower())
-        return values[0] if values else default
+        return values[0] if values else None
 
     def get_all(self, name: str) -> list[str]:
         """Return every value of a field, in order; empty when there is none."""
@@ -40,9 +37,6 @@ class Headers:
     def __contains__(self, name: str) -> bool:
         return name.lower() in self._index
 
-    def __len__(self) -> int:
-        return len(self._pairs)
-
     def __repr__(self) -> str:
         # Values may be credentials; a repr ends up in logs and tracebacks.
         return f"Headers({', '.join(name for name, _ in self._pairs)})"
@@ -54,8 +48,8 @@ class Request:
 
     `target` is the request-target as sent. `path` and `query` are its parts, still
     percent-encoded; an absolute-form target has lost scheme and authority there, and CONNECT has
-    neither. `client` is the peer's address and port. `client_certificate` is the verified TLS
-    client certificate as `ssl.getpeercert` shows it, None when there is none.
+    neither. `client_certificate` is the verified TLS client certificate as `ssl.getpeercert` shows
+    it, None when there is none.
     """
 
     method: str
@@ -64,7 +58,6 @@ class Request:
     query: str
     headers: Headers = field(repr=False)
     body: bytes = field(default=b"", repr=False)
-    client: tuple[str, int] = ("", 0)
     client_certificate: Mapping[str, Any] | None = field(default=None, repr=False)
 
 
@@ -89,8 +82,7 @@ class Response:
     """An HTTP response.
 
     The type of the body decides the framing. Bytes and FileSlice get a Content-Length. An iterator
-    is sent with chunked encoding, unless the headers have a Content-Length, which it must then
-    match. If the iterator has a `close` method, that is called when it ends or the client is gone.
+    is sent in chunks, and its `close` method, if any, is called when it ends or the client is gone.
 
     `live` marks an iterator without an end of its own, such as a watch. As soon as the client hangs
     up or the server stops, its `close` is called from another thread, perhaps more than once, and
@@ -105,6 +97,12 @@ class Response:
     body: Body = b""
     live: bool = False
     done: Callable[[], object] | None = None
+
+    @classmethod
+    def text(cls, status: int, message: str, *headers: tuple[str, str]) -> Self:
+        """Return a response whose body is one line of text."""
+        content_type = ("Content-Type", "text/plain; charset=utf-8")
+        return cls(status, [content_type, *headers], f"{message}\n".encode())
 
 
 Handler: TypeAlias = Callable[[Request], Response]
@@ -145,12 +143,9 @@ class ServerLimits:
 
 
 class HttpError(Exception):
-    """Rejects a request with a status code and closes the connection.
+    """Rejects a request with a status code, and any further header fields."""
 
-    `retry_seconds` is when to try again, 0 if that would not help.
-    """
-
-    def __init__(self, status: int, message: str, *, retry_seconds: int = 0) -> None:
+    def __init__(self, status: int, message: str, *headers: tuple[str, str]) -> None:
         super().__init__(message)
         self.status = status
-        self.retry_seconds = retry_seconds
+        self.headers = headers

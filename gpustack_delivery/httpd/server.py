@@ -4,9 +4,6 @@ It serves the plugin's endpoints, the webhooks and the public API. One thread ac
 and everything after it run on the connection's own thread, so an idle client blocks no other. At
 the connection limit, the connection that has waited longest for its client is evicted. `BodyBudget`
 limits the memory of large request bodies.
-
-    with Server(handler, name="hub") as server:
-        requests.get(server.url)
 """
 
 from __future__ import annotations
@@ -39,9 +36,9 @@ class Server:
         handler: handles requests, concurrently on many threads.
         name: the prefix of the threads' names.
         host: an IPv4 or IPv6 address to listen on; `::` is every address of both families.
-        port: 0 takes a free one; see `port` after `start`.
+        port: 0 takes a free one; the attribute `port` has it after `start`.
         tls: the context for HTTPS (see `certificates.server_context`), or a function called for
-            each connection with the server name that the client asks for, "" for none. Rotate
+            each connection with the server name that the client asks for, or None. Rotate
             certificates with the function: reloading a context in use would briefly pair the new
             certificate with the old key.
     """
@@ -59,7 +56,7 @@ class Server:
         self._handler = handler
         self._name = name
         self._host = host
-        self._port = port
+        self.port = port
         self._tls = tls
         self._limits = limits
         self._body_budget = BodyBudget(limits)
@@ -70,16 +67,11 @@ class Server:
         self._acceptor: threading.Thread | None = None
 
     @property
-    def port(self) -> int:
-        """The port it listens on."""
-        return self._port
-
-    @property
     def url(self) -> str:
         """Scheme, host and port, without a final slash."""
         host = f"[{self._host}]" if ":" in self._host else self._host
         scheme = "https" if self._tls else "http"
-        return f"{scheme}://{host}:{self._port}"
+        return f"{scheme}://{host}:{self.port}"
 
     def start(self) -> Self:
         """Listen and serve.
@@ -89,13 +81,13 @@ class Server:
         """
         family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
         listener = socket.create_server(
-            (self._host, self._port),
+            (self._host, self.port),
             family=family,
             backlog=self._limits.backlog,
             dualstack_ipv6=self._host == "::" and socket.has_dualstack_ipv6(),
         )
         listener.settimeout(0)
-        self._port = listener.getsockname()[1]
+        self.port = listener.getsockname()[1]
         poller = self._poller = ConnectionPoller(listener)
         self._acceptor = threading.Thread(
             target=lambda: poller.serve(lambda sock: self._admit(sock, poller)),

@@ -28,18 +28,13 @@ class OpenRequest:
         self._lock = threading.Lock()
         self._sockets: tuple[socket.socket | None, ...] = ()
         self._wake: Callable[[], None] | None = None
-        self._aborted = False
-
-    @property
-    def aborted(self) -> bool:
-        """Return whether the request was aborted."""
-        return self._aborted
+        self.aborted = False
 
     def wait_on(self, *waited_on: socket.socket | None) -> None:
         """Register the request's current sockets; there are several only while it connects."""
         with self._lock:
             self._sockets = waited_on
-            if self._aborted:
+            if self.aborted:
                 self._shutdown_sockets()
 
     @contextmanager
@@ -59,7 +54,7 @@ class OpenRequest:
     def abort(self) -> None:
         """End the request: its thread reads end-of-file or an error at once."""
         with self._lock:
-            self._aborted = True
+            self.aborted = True
             self._shutdown_sockets()
         wake = self._wake  # read once, because the other thread may clear it
         if wake:

@@ -26,12 +26,12 @@ from gpustack_delivery.node.metrics import CONTENT_TYPE, Metrics
 _LIMITS: Final = ServerLimits(body_bytes=0, connections=128)
 
 
-class Endpoints:
+class Endpoints(Server):
     """The HTTPS server for metrics, health probes and download progress.
 
     Args:
         address: host and port to listen on; port 0 takes a free one.
-        unready: returns why the plugin is not ready, "" when it is.
+        unready: returns why the plugin is not ready, or None.
         running: returns the progress of each running download, sorted by digest.
     """
 
@@ -54,41 +54,22 @@ class Endpoints:
         self._metrics = metrics
         self._unready = unready
         self._running = running
-        self._server = Server(
+        super().__init__(
             self._handle, name="endpoints", host=host, port=port, tls=context, limits=_LIMITS
         )
         self._handlers: dict[str, Callable[[], Response]] = {
             "/metrics": self._show_metrics,
             "/readyz": self._show_ready,
-            "/livez": lambda: _text(200, "ok"),
+            "/livez": lambda: Response.text(200, "ok"),
             DOWNLOADS_PATH: self._show_downloads,
         }
-
-    @property
-    def port(self) -> int:
-        """Return the port it listens on."""
-        return self._server.port
-
-    def start(self) -> None:
-        """Start the HTTPS server.
-
-        Raises:
-            OSError: the address is taken or not ours.
-        """
-        self._server.start()
-
-    def stop(self) -> None:
-        """Stop the HTTPS server; idempotent."""
-        self._server.stop(drain_seconds=1.0)
 
     def _handle(self, request: Request) -> Response:
         handler = self._handlers.get(request.path)
         if handler is None:
-            return _text(404, "not found")
+            return Response.text(404, "not found")
         if request.method not in ("GET", "HEAD"):
-            refusal = _text(405, "method not allowed")
-            refusal.headers.append(("Allow", "GET"))
-            return refusal
+            return Response.text(405, "method not allowed", ("Allow", "GET"))
         return handler()
 
     def _show_metrics(self) -> Response:
@@ -96,7 +77,7 @@ class Endpoints:
 
     def _show_ready(self) -> Response:
         reason = self._unready()
-        return _text(503, reason) if reason else _text(200, "ok")
+        return Response.text(503, reason) if reason else Response.text(200, "ok")
 
     def _show_downloads(self) -> Response:
         """Answer with the live byte counts, which the worker's progress subresource reads.
@@ -114,7 +95,3 @@ class Endpoints:
         ]
         body = msgspec.json.encode({"downloads": downloads})
         return Response(200, [("Content-Type", "application/json")], body)
-
-
-def _text(status: int, text: str) -> Response:
-    return Response(status, [("Content-Type", "text/plain; charset=utf-8")], f"{text}\n".encode())

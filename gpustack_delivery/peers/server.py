@@ -14,7 +14,7 @@ is turned off, every request is authenticated before it is routed.
 A file's path is decoded once and must match an entry of the listing exactly, which rules out path
 traversal. A published file is then opened one component at a time, without following symlinks.
 
-Requests run on many threads, and `PeerServer` itself has no mutable state. A file response holds
+Requests run on many threads, and share no mutable state in `PeerServer`. A file response holds
 one of the `ServingSlots` until its body is sent. A request that must wait for a download's bytes
 does so before it takes a slot, so it does not block other responses. Only the wait for a complete
 download to be published holds a slot. An open file stays readable even if its tree is collected
@@ -40,7 +40,7 @@ import msgspec
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.errors import HostError, KubeError
 from gpustack_delivery.host.paths import exists
-from gpustack_delivery.httpd import FileSlice, Request, Response, Server, ServerLimits
+from gpustack_delivery.httpd import FileSlice, HttpError, Request, Response, Server, ServerLimits
 from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.peers.messages import (
     PROGRESS_HEADER,
@@ -65,21 +65,6 @@ _RANGE: Final = re.compile(r"bytes=(\d{0,19})-(\d{0,19})")
 _log = logging.getLogger(__name__)
 
 
-class _ResponseError(Exception):
-    """Ends a request with an error status.
-
-    Args:
-        status: the HTTP status.
-        message: the `error` of the body.
-        headers: additional response headers.
-    """
-
-    def __init__(self, status: int, message: str, *headers: tuple[str, str]) -> None:
-        super().__init__(message)
-        self.status = status
-        self.headers = headers
-
-
 class ServingSlots:
     """A semaphore that limits concurrent file responses, and can be closed.
 
@@ -100,12 +85,12 @@ class ServingSlots:
         Rule: PS-SRV-01.
 
         Raises:
-            _ResponseError: the plugin is stopping, and no slot is free.
+            HttpError: the plugin is stopping, and no slot is free.
         """
         with self._changed:
             wait_until(self._clock, self._changed, lambda: self._free > 0 or self._closed)
             if not self._free:
-                raise _ResponseError(503, "the plugin is stopping")
+                raise HttpError(503, "the plugin is stopping")
             self._free -= 1
         try:
             yield
@@ -121,7 +106,7 @@ class ServingSlots:
             self._changed.notify_all()
 
 
-class PeerServer:
+class PeerServer(Server):
     """The server for other plugins. It listens from `start` until `stop`.
 
     Args:
@@ -158,41 +143,28 @@ class PeerServer:
             body_bytes=0,
             connections=slots.count + _EXTRA_CONNECTIONS,
         )
-        self._server = Server(
+        super().__init__(
             self._handle, name="peers", host=host, port=port, tls=context, limits=limits
         )
 
-    @property
-    def port(self) -> int:
-        """Return the port it listens on."""
-        return self._server.port
-
-    def start(self) -> None:
-        """Start listening.
-
-        Raises:
-            OSError: the address is in use, or does not belong to this host.
-        """
-        self._server.start()
-
-    def stop(self) -> None:
-        """Stop listening, and give running responses `DRAIN_SECONDS` to finish. Idempotent."""
+    def stop(self, drain_seconds: float = DRAIN_SECONDS) -> None:
+        """Fail the requests that wait, and give running responses time to finish. Idempotent."""
         self._slots.close()
         self._downloads.end()
-        self._server.stop(drain_seconds=DRAIN_SECONDS)
+        super().stop(drain_seconds)
 
     def _handle(self, request: Request) -> Response:
         try:
             self._check_caller(request)
             if request.method not in ("GET", "HEAD"):
-                raise _ResponseError(405, "only GET is answered", ("Allow", "GET, HEAD"))
+                raise HttpError(405, "only GET is answered", ("Allow", "GET, HEAD"))
             return self._route(request)
-        except _ResponseError as refusal:
+        except HttpError as refusal:
             return _error_response(refusal)
         except HostError as fault:
             _log.warning("a peer is not served: %s detail=%s", fault, fault.detail)
             # Not 503: callers take that for an outage of the API server, and wait for this node.
-            return _error_response(_ResponseError(500, "the cache cannot be read"))
+            return _error_response(HttpError(500, "the cache cannot be read"))
 
     def _check_caller(self, request: Request) -> None:
         """Require a plugin's bearer token. This comes before routing, so it covers unknown paths.
@@ -207,8 +179,8 @@ class PeerServer:
                 return
         except KubeError as fault:
             _log.warning("a peer's token could not be reviewed: %s (%s)", fault, fault.detail)
-            raise _ResponseError(503, "the token cannot be reviewed now, ask again") from None
-        raise _ResponseError(401, "a plugin's token is required", ("WWW-Authenticate", "Bearer"))
+            raise HttpError(503, "the token cannot be reviewed now, ask again") from None
+        raise HttpError(401, "a plugin's token is required", ("WWW-Authenticate", "Bearer"))
 
     def _route(self, request: Request) -> Response:
         """Respond to an authenticated request, according to its path.
@@ -220,15 +192,15 @@ class PeerServer:
         """
         target = _TARGET.fullmatch(request.path)
         if target is None or (target[1] == "nodes" and target[3] is not None):
-            raise _ResponseError(404, "there is nothing here")
+            raise HttpError(404, "there is nothing here")
         kind, name, path = target.groups()
         digest = digest_of(name)
         if digest is None:
-            raise _ResponseError(400, "a tree is named by the 64 hex digits of its digest")
+            raise HttpError(400, "a tree is named by the 64 hex digits of its digest")
         if kind == "nodes":
             roster = self._roster(digest)
             if roster is None:
-                raise _ResponseError(503, "the API server cannot be asked now, ask again")
+                raise HttpError(503, "the API server cannot be asked now, ask again")
             return _json(roster)
         if SUSPECT_HEADER in request.headers:
             self._suspect(digest)
@@ -245,15 +217,15 @@ class PeerServer:
                 return self._listing(digest, folder)
             return self._file(request, digest, folder / "tree", path)
         if download is None or path is None:
-            raise _ResponseError(404, "the tree is not published on this node")
+            raise HttpError(404, "the tree is not published on this node")
         return self._partial_file(request, download, path)
 
     def _listing(self, digest: str, folder: Path) -> Response:
         manifest = self._trees.manifest(digest)
         if manifest is None:
             if exists(folder / "manifest.json"):
-                raise _ResponseError(500, "the stored listing is damaged")
-            raise _ResponseError(404, "the tree has no stored listing")
+                raise HttpError(500, "the stored listing is damaged")
+            raise HttpError(404, "the tree has no stored listing")
         return _json(encode_listing(manifest, self._trees.allowed_namespaces(digest)))
 
     def _progress(self, request: Request, digest: str, download: ServedDownload | None) -> Response:
@@ -262,7 +234,7 @@ class PeerServer:
         try:
             wanted = msgspec.json.decode(header or "{}", type=ProgressRequest)
         except (msgspec.DecodeError, RecursionError):
-            raise _ResponseError(400, f"{PROGRESS_HEADER} cannot be read") from None
+            raise HttpError(400, f"{PROGRESS_HEADER} cannot be read") from None
         if download is not None:
             progress = download.progress(wanted)
             if progress is not None:
@@ -273,7 +245,7 @@ class PeerServer:
         # A plugin that lacks this route responds with 404 even while it downloads. Callers that
         # send the header get 410 instead, so that they can tell the two cases apart.
         status = 410 if header else 404
-        raise _ResponseError(status, "the tree is not downloaded on this node")
+        raise HttpError(status, "the tree is not downloaded on this node")
 
     def _file(self, request: Request, digest: str, tree: Path, encoded: str) -> Response:
         part = _resolve_range(request, self._trees.manifest(digest), encoded)
@@ -283,7 +255,7 @@ class PeerServer:
                 return _open_published(tree, part)
             except OSError as error:
                 _log.error("a published file cannot be read: digest=%s error=%s", digest, error)
-                raise _ResponseError(500, "the file cannot be read") from None
+                raise HttpError(500, "the file cannot be read") from None
 
         return self._send(part, open_descriptor)
 
@@ -295,7 +267,7 @@ class PeerServer:
         """
         ingest = download.ingest()
         if ingest is None:
-            raise _ResponseError(503, "the tree is not listed yet")
+            raise HttpError(503, "the tree is not listed yet")
         manifest = ingest.manifest
         part = _resolve_range(request, manifest, encoded)
         entry = manifest.by_path[part.path]
@@ -310,11 +282,11 @@ class PeerServer:
                 folder = self._trees.directory(manifest.digest)
                 if folder is not None:
                     return _open_published(folder / "tree", part)
-            raise _ResponseError(503, "the file is not there now")
+            raise HttpError(503, "the file is not there now")
 
         readable = download.readable(ingest, entry, part.end)
         if readable < part.end and (part.status == 200 or readable <= part.start):
-            raise _ResponseError(503, "that part has not arrived")
+            raise HttpError(503, "that part has not arrived")
         return self._send(replace(part, end=min(part.end, readable)), open_descriptor)
 
     def _send(self, part: _Range, open_descriptor: Callable[[], int]) -> Response:
@@ -354,11 +326,11 @@ def _resolve_range(request: Request, manifest: Manifest | None, encoded: str) ->
     Rule: PS-SRV-03.
 
     Raises:
-        _ResponseError: the file is not listed, or it ends before the range begins.
+        HttpError: the file is not listed, or it ends before the range begins.
     """
     path = unquote_to_bytes(encoded).decode("utf-8", "surrogateescape")
     if manifest is None or path not in manifest.by_path:
-        raise _ResponseError(404, "the tree has no such file")
+        raise HttpError(404, "the tree has no such file")
     size_bytes = manifest.by_path[path].size_bytes
     wanted = _parse_range(request, size_bytes)
     if wanted is None:
@@ -376,7 +348,7 @@ def _parse_range(request: Request, size: int) -> tuple[int, int] | None:
     Rule: PS-SRV-01.
 
     Raises:
-        _ResponseError: the file ends before the range begins.
+        HttpError: the file ends before the range begins.
     """
     found = _RANGE.fullmatch((request.headers.get("Range") or "").strip())
     if found is None or request.method != "GET" or "If-Range" in request.headers:
@@ -394,7 +366,7 @@ def _parse_range(request: Request, size: int) -> tuple[int, int] | None:
         start = max(0, size - int(last))
         end = size
     if start >= end:
-        raise _ResponseError(416, "the file ends before that", ("Content-Range", f"bytes */{size}"))
+        raise HttpError(416, "the file ends before that", ("Content-Range", f"bytes */{size}"))
     return start, end
 
 
@@ -428,7 +400,7 @@ def _json(body: bytes) -> Response:
     return Response(200, [("Content-Type", "application/json")], body)
 
 
-def _error_response(error: _ResponseError) -> Response:
+def _error_response(error: HttpError) -> Response:
     body = msgspec.json.encode({"error": str(error)})
     headers = [("Content-Type", "application/json"), *error.headers]
     return Response(error.status, headers, body)

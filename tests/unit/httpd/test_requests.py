@@ -182,7 +182,6 @@ def test_headers_are_a_case_insensitive_multimap(serve: Serve) -> None:
     headers = seen[0].headers
     assert headers.get("HOST") == "a"
     assert headers.get("none") is None
-    assert headers.get("none", "default") == "default"
     assert headers.get_all("X-TWO") == ["1", "2"]
     assert list(headers.items()) == [("host", "a"), ("X-Two", "1"), ("x-two", "2")]
     assert "x-TWO" in headers

@@ -37,8 +37,6 @@ def test_head_is_answered_like_get_without_the_body(serve: Serve, tmp_path: Path
             return Response(200, [], FileSlice(files[-1], 0, 100))
         if request.path == "/feed":
             return Response(200, [], feed, live=True)
-        if request.path == "/declared":
-            return Response(200, [("Content-Length", "64424509440")])
         return Response(200, [], b"body")
 
     server = serve(handler)
@@ -46,7 +44,6 @@ def test_head_is_answered_like_get_without_the_body(serve: Serve, tmp_path: Path
         (b"/bytes", b"Content-Length: 4\r\n"),
         (b"/file", b"Content-Length: 100\r\n"),
         (b"/feed", b"Transfer-Encoding: chunked\r\n"),
-        (b"/declared", b"Content-Length: 64424509440\r\n"),
     ]:
         received = exchange(server, b"HEAD " + target + b" HTTP/1.1\r\nHost: a\r\n\r\n")
         assert field in received
@@ -126,24 +123,6 @@ def test_iterator_for_http_1_0_ends_with_the_connection(serve: Serve) -> None:
     assert b"Transfer-Encoding" not in received
 
 
-@pytest.mark.parametrize("pieces", [[b"ab"], [b"ab", b"cd"]])
-def test_an_iterator_never_sends_more_than_its_declared_length(
-    serve: Serve, pieces: list[bytes], caplog: pytest.LogCaptureFixture
-) -> None:
-    server = serve(lambda _: Response(200, [("Content-Length", "3")], iter(pieces)))
-    received = exchange(server, GET + GET)
-    assert received.count(b"HTTP/1.1") <= 1
-    assert len(received.partition(b"\r\n\r\n")[2]) < 3
-    server.stop()
-    assert "the declared 3 bytes" in caplog.text
-
-
-def test_an_iterator_with_a_length_is_not_chunked(serve: Serve) -> None:
-    server = serve(lambda _: Response(200, [("Content-Length", "3")], iter([b"ab", b"c"])))
-    received = exchange(server, GET + GET)
-    assert received.count(b"Content-Length: 3\r\n\r\nabc") == 2
-
-
 def test_iterator_that_fails_is_cut_and_closed(
     serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -190,7 +169,7 @@ def test_handler_failure_is_500_and_the_connection_lives_on(
         Response(200, [("X-Wide", "\u2713")]),
         Response(200, [("Transfer-Encoding", "chunked")]),
         Response(200, [("Content-Length", "7")], b"four"),
-        Response(200, [("Content-Length", "many")], b"four"),
+        Response(200, [("Connection", "close")]),
     ],
 )
 def test_invalid_responses_become_500(serve: Serve, response: Response) -> None:
@@ -199,13 +178,11 @@ def test_invalid_responses_become_500(serve: Serve, response: Response) -> None:
     assert b"Set-Cookie" not in received
 
 
-def test_client_or_handler_may_ask_to_close_the_connection(serve: Serve) -> None:
-    server = serve(lambda _: Response(200, [("Connection", "close")]))
-    received = exchange(server, GET + GET)
+def test_a_client_may_ask_to_close_the_connection(serve: Serve) -> None:
+    raw_request = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: x, Close\r\n\r\n"
+    received = exchange(serve(), raw_request + GET)
     assert received.count(b"HTTP/1.1 200") == 1
     assert received.count(b"Connection: close\r\n") == 1
-    raw_request = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: x, Close\r\n\r\n"
-    assert exchange(serve(), raw_request + GET).count(b"HTTP/1.1 200") == 1
 
 
 def test_the_done_callback_runs_once_for_each_response(serve: Serve, tmp_path: Path) -> None:
@@ -218,8 +195,7 @@ def test_the_done_callback_runs_once_for_each_response(serve: Serve, tmp_path: P
         if request.path == "/file":
             response.body = FileSlice(path.open("rb"), 10, 100)
         elif request.path == "/short":
-            response.headers = [("Content-Length", "9")]
-            response.body = iter([b"ab"])
+            response.body = FileSlice(path.open("rb"), 990, 100)
         return response
 
     server = serve(handler)

@@ -119,7 +119,7 @@ def test_stream_reads_a_declared_body_and_keeps_the_connection(http: Http) -> No
         for _ in range(3):
             stream = http.stream(origin.url, headers={"Range": "bytes=0-9"})
             assert stream.status == 206
-            assert stream.declared_bytes == len(CONTENT)
+            assert stream.delimited is True
             assert stream.headers["content-range"] == "x"
             assert read_all(stream) == CONTENT
             stream.close()
@@ -151,7 +151,6 @@ def test_a_chunked_body_has_no_length_but_is_delimited(http: Http) -> None:
 
     with Origin(handler) as origin:
         stream = http.stream(origin.url)
-        assert stream.declared_bytes is None
         assert stream.delimited is True
         assert read_all(stream) == CONTENT
         stream.close()
@@ -164,7 +163,6 @@ def test_a_body_that_ends_with_its_connection_is_not_delimited(http: Http) -> No
 
     with Origin(handler) as origin:
         stream = http.stream(origin.url)
-        assert stream.declared_bytes is None
         assert stream.delimited is False
         assert read_all(stream) == CONTENT
         stream.close()
