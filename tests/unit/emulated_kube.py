@@ -25,7 +25,7 @@ from emulator.timestamps import time
 from emulator.watching import ServerWatch
 from gpustack_delivery.api_types.resources import Json, Resource
 from gpustack_delivery.errors import GoneError, KubeError, NotFoundError
-from gpustack_delivery.kube.responses import fault_of, parse_watch_event
+from gpustack_delivery.kube.responses import error_of, parse_watch_event
 from gpustack_delivery.ports import ListPage, ListSelection, WatchEvent
 
 CHART = Path(__file__).parents[2] / "chart"
@@ -45,7 +45,7 @@ def _faults() -> Iterator[None]:
     try:
         yield
     except ApiError as error:
-        raise fault_of(error.code, json.dumps(error.status).encode()) from None
+        raise error_of(error.code, json.dumps(error.status).encode()) from None
 
 
 class EmulatedWatch:
