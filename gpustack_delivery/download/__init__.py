@@ -16,7 +16,7 @@ following     paces the requests for files that a peer is still downloading
 retries       chooses the pause before a retry, and reports long waits
 pacing        restarts a request that is far slower than its source's others
 plan          records which ranges of a file are missing and which are in flight
-reading       runs one request, and passes its body to the store
+range_reader  runs one request, and passes its body to the store
 limits        sets the ceilings for streams, memory and bandwidth
 throttle      measures the requests, to use only the streams and the memory that help
 source        defines the interface of a source

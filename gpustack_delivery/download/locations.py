@@ -162,7 +162,7 @@ class FileLocation:
         if not same_origin(address.url, response.url):
             return _Address(response.url, trusted=False, next=_Next.FIRST_RANGES)
         # Some servers refuse a large file unless it is requested in ranges. One such answer may
-        # also be a passing fault, so the file is located once more if its ranges are redirected.
+        # also be a passing failure, so the file is located once more if its ranges are redirected.
         if response.status in NO_RANGES and not self._refused_whole:
             self._refused_whole = True
             return _Address(response.url, address.trusted, _Next.FIRST_RANGES)

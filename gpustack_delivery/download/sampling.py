@@ -99,8 +99,8 @@ class Sampler:
             host, route = body.host, body.route
             with closing(body.stream):
                 return _read(body, wanted)
-        except TransportError as fault:
-            raise lost(fault, host, route) from None
+        except TransportError as error:
+            raise lost(error, host, route) from None
 
 
 def sends_content(origin: Source, ingest: Ingest, cancellation: Cancellation) -> bool:

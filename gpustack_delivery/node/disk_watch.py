@@ -64,8 +64,8 @@ class DiskWatch(BackgroundThread):
             try:
                 if not (self._usable() and self._look()):
                     continue
-            except HostError as fault:  # the reporter finds and reports a failing cache
-                _log.debug("the disk was not checked: %s detail=%s", fault, fault.detail)
+            except HostError as error:  # the reporter finds and reports a failing cache
+                _log.debug("the disk was not checked: %s detail=%s", error, error.detail)
             except Exception as error:  # noqa: BLE001 - the thread must keep looking
                 _log.error("the check of the disk failed: %s", describe_defect(error))
             self.wake()

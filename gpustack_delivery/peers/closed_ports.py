@@ -1,9 +1,9 @@
 """Finds out whether a peer's port is closed to this node, so that `doctor` can name it.
 
-A node that cannot reach its peers uses the origin, and nothing else would show the fault. A request
-without a response is no evidence by itself, since this node may have aborted it. So a background
-thread tests that port, and repeats the test every minute while it fails. The result never affects
-a download.
+A node that cannot reach its peers uses the origin, and nothing else would show the problem. A
+request without a response is no evidence by itself, since this node may have aborted it. So a
+background thread tests that port, and repeats the test every minute while it fails. The result
+never affects a download.
 """
 
 from __future__ import annotations

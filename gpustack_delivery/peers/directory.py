@@ -206,13 +206,13 @@ class Directory:
         """
         try:
             return self._look_up(digest)
-        except ForbiddenError as fault:  # a retry would be refused too
-            _log.error("no peer is used, the plugin may not look them up: %s", fault.detail)
+        except ForbiddenError as error:  # a retry would be refused too
+            _log.error("no peer is used, the plugin may not look them up: %s", error.detail)
             return Roster()
-        except KubeError as fault:
+        except KubeError as error:
             self.api_failures += 1
             reason = FailureReason.SOURCE_UNAVAILABLE
-            raise AttemptError(reason, str(fault), detail=fault.detail) from None
+            raise AttemptError(reason, str(error), detail=error.detail) from None
 
     def reaches_api_server(self) -> bool:
         """Return whether the API server answers the smallest list of NodeModelStores."""
@@ -242,8 +242,8 @@ class Directory:
         """Return all nodes' published trees by digest, or nothing if the API server fails."""
         try:
             return _Fleet({}, self._list(_STORES)).trees
-        except KubeError as fault:
-            _log.warning("other nodes' trees cannot be looked up: %s (%s)", fault, fault.detail)
+        except KubeError as error:
+            _log.warning("other nodes' trees cannot be looked up: %s (%s)", error, error.detail)
         return {}
 
     def start_cooldown(self, url: str) -> None:
@@ -273,13 +273,13 @@ class Directory:
         for url in (listers or list(urls.values()))[:_LISTERS]:
             try:
                 return self._client.roster(url, digest)
-            except AttemptError as fault:
+            except AttemptError as error:
                 request = current_request()
                 if request and request.aborted:  # not the lister's failure
                     raise AttemptError(FailureReason.CANCELED) from None
                 self.start_cooldown(f"{url}/nodes")  # only as a lister; it may still serve trees
-                _log.info("a peer does not list for this node: url=%s %s", url, fault)
-                if timed_out(fault) or lacks_api_server(fault):
+                _log.info("a peer does not list for this node: url=%s %s", url, error)
+                if timed_out(error) or lacks_api_server(error):
                     self._overloaded_at = self._clock.monotonic()
         if self._clock.monotonic() < self._overloaded_at + FAILED_COOLDOWN_SECONDS:
             raise AttemptError(FailureReason.SOURCE_UNAVAILABLE, "no other plugin lists the nodes")
@@ -297,8 +297,8 @@ class Directory:
             began = clock.monotonic()
         try:
             fleet = self._fleet(self._all_urls())
-        except KubeError as fault:
-            _log.warning("peers cannot be looked up: %s (%s)", fault, fault.detail)
+        except KubeError as error:
+            _log.warning("peers cannot be looked up: %s (%s)", error, error.detail)
         finally:
             interval = LIST_INTERVAL_SECONDS
             if fleet:

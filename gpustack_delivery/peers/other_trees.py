@@ -123,8 +123,8 @@ class OtherTrees:
             try:
                 listing, _ = self._client.listing(url, digest)
                 return [entry for entry in listing.entries if entry.content in wanted]
-            except AttemptError as fault:
-                _log.info("a peer's tree cannot be compared: url=%s %s", url, fault)
+            except AttemptError as error:
+                _log.info("a peer's tree cannot be compared: url=%s %s", url, error)
         return []
 
     def _is_proved(self, proofs: AccessProofs, entry: ManifestEntry) -> bool:
@@ -138,6 +138,6 @@ class OtherTrees:
             try:
                 there = file_url(route(url, "trees", digest), path)
                 return self._client.read(there, start, start + len(expected)) == expected
-            except AttemptError as fault:
-                _log.info("a peer's file cannot be compared: url=%s %s", url, fault)
+            except AttemptError as error:
+                _log.info("a peer's file cannot be compared: url=%s %s", url, error)
         return False

@@ -161,8 +161,8 @@ class PeerServer(Server):
             return self._route(request)
         except HttpError as refusal:
             return _error_response(refusal)
-        except HostError as fault:
-            _log.warning("a peer is not served: %s detail=%s", fault, fault.detail)
+        except HostError as error:
+            _log.warning("a peer is not served: %s detail=%s", error, error.detail)
             # Not 503: callers take that for an outage of the API server, and wait for this node.
             return _error_response(HttpError(500, "the cache cannot be read"))
 
@@ -177,8 +177,8 @@ class PeerServer(Server):
         try:
             if found is not None and self._authenticate(Token(found[1])):
                 return
-        except KubeError as fault:
-            _log.warning("a peer's token could not be reviewed: %s (%s)", fault, fault.detail)
+        except KubeError as error:
+            _log.warning("a peer's token could not be reviewed: %s (%s)", error, error.detail)
             raise HttpError(503, "the token cannot be reviewed now, ask again") from None
         raise HttpError(401, "a plugin's token is required", ("WWW-Authenticate", "Bearer"))
 

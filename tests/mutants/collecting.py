@@ -91,8 +91,8 @@ def keeps_the_previous_spec_when_invalid(patch: Patch) -> None:
     def applied(self: Any, spec: Any, bundle_of: Any) -> None:
         before = self._state
         apply(self, spec, bundle_of)
-        faults[id(self)] = self._state.fault
-        if self._state.fault and before.spec is not None:
+        faults[id(self)] = self._state.problem
+        if self._state.problem and before.spec is not None:
             self._state = before
 
     def patched(self: Any, *given: Any) -> Any:

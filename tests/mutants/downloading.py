@@ -11,14 +11,14 @@ from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.download.limits import Bandwidth
 from gpustack_delivery.download.plan import FilePlan
-from gpustack_delivery.download.reading import Reading
+from gpustack_delivery.download.range_reader import RangeReader
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.transfer import Transfer
 from gpustack_delivery.errors import AttemptError, FailureReason, NotReadyError
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.net import redirects
 from gpustack_delivery.net.proxies import ProxyRule
-from gpustack_delivery.node import attempts, delivery
+from gpustack_delivery.node import attempt_steps, attempts
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.collector import CollectionResult, Collector
 from gpustack_delivery.node.csi.mounting import Mounter
@@ -119,15 +119,15 @@ def checks_the_listing_after_the_download(patch: Patch) -> None:
         found = hub.list_tree(repository, commit, self.attempt.credential(self.grant))
         return Manifest.of(self.grant.patterns.filter(found))
 
-    fill = delivery.Delivery._fill
+    fill = attempt_steps.AttemptSteps._fill
 
     def filled(self: Any, ingest: Any, *rest: Any) -> None:
         fill(self, ingest, *rest)
         if ingest.manifest.digest != self.attempt.digest:
             raise AttemptError(FailureReason.INTEGRITY_MISMATCH, "the listing makes another digest")
 
-    patch.setattr(delivery.Delivery, "_list", listed)
-    patch.setattr(delivery.Delivery, "_fill", filled)
+    patch.setattr(attempt_steps.AttemptSteps, "_list", listed)
+    patch.setattr(attempt_steps.AttemptSteps, "_fill", filled)
 
 
 @breaks("NS-DL-06")
@@ -198,7 +198,7 @@ def ignores_bandwidth_changes(patch: Patch) -> None:
 
 
 @breaks("NS-DL-13")
-@wrapping(Reading, "run")
+@wrapping(RangeReader, "run")
 def exempts_peers_from_the_bandwidth(original: Any, self: Any) -> None:
     """Deliberate bug: read from a peer at full speed, whatever bytesPerSecond says."""
     if self.request.stats.source.kind is ByteSource.PEER:
@@ -242,14 +242,14 @@ def ignores_checkpoints(patch: Patch) -> None:
 
 @breaks("NS-DL-21")
 def downloads_once_per_artifact(patch: Patch) -> None:
-    deliver = delivery.deliver
+    run_attempt = attempt_steps.run_attempt
 
     def delivered(attempt: Any, *rest: Any) -> None:
         for _ in attempt.sources():
             attempt.restart()  # the previous publication has canceled it
-            deliver(attempt, *rest)
+            run_attempt(attempt, *rest)
 
-    patch.setattr(attempts, "deliver", delivered)
+    patch.setattr(attempts, "run_attempt", delivered)
 
 
 @breaks("NS-DL-22")
@@ -259,7 +259,7 @@ def uses_another_artifacts_credential(original: Any, self: Any, grant: Any) -> A
 
 
 @breaks("NS-DL-22")
-@wrapping(delivery.Delivery, "run")
+@wrapping(attempt_steps.AttemptSteps, "run")
 def writes_credentials_to_disk(original: Any, self: Any) -> None:
     token = self.attempt.credential(self.grant)
     if token:

@@ -17,7 +17,7 @@ from gpustack_delivery.decisions import admission
 from gpustack_delivery.download.transfer import Transfer
 from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.node import delivery
+from gpustack_delivery.node import attempt_steps
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.peers import client, server, sync, tokens
 from gpustack_delivery.peers.neighbours import Neighbours
@@ -29,7 +29,7 @@ from tests.mutants.seams import Patch, breaks, replacing, wrapping
 
 
 @breaks("NS-DL-05")
-@wrapping(delivery.Delivery, "run")
+@wrapping(attempt_steps.AttemptSteps, "run")
 def asks_the_hub_about_anchors(original: Any, self: Any) -> None:
     """Deliberate bug: download from the branch `main` if an artifact has a digest but no commit."""
     resolved = self.grant.resolved
@@ -99,7 +99,7 @@ def starts_over_at_every_source(
     original(self, stats, entry, *rest)
     if stats.source.kind is ByteSource.PEER:
         self._end(AttemptError(FailureReason.SOURCE_UNAVAILABLE))
-        self._origin_fault = self._fault
+        self._origin_error = self._error
         self._other_size = entry
 
 
@@ -114,7 +114,7 @@ def reports_source_peer_after_one_byte(original: Any, self: Any) -> Any:
 
 
 @breaks("PS-OFF-01")
-@replacing(delivery.Delivery, "_join")
+@replacing(attempt_steps.AttemptSteps, "_join")
 def ignores_the_setting(self: Any) -> Any:
     """Deliberate bug: download from peers although the Setting for peer sync is off."""
     peers = self.peers

@@ -94,8 +94,8 @@ def reports_an_unknown_source_as_hub(original: Any, wire: Any) -> Any:
 @wrapping(Attempt, "tries")
 def puts_the_error_detail_in_the_status(original: Any, self: Any) -> Any:
     return [
-        replace(one, fault=AttemptError(one.fault.reason, f"{one.fault} {one.fault.detail}"))
-        if one.fault
+        replace(one, error=AttemptError(one.error.reason, f"{one.error} {one.error.detail}"))
+        if one.error
         else one
         for one in original(self)
     ]
@@ -160,7 +160,7 @@ def ignores_a_missing_ca_bundle(patch: Patch) -> None:
 @wrapping(Mounter, "_authorize_and_mount")
 def mounts_nothing_while_invalid(original: Any, self: Any, request: Any, *rest: Any) -> None:
     """Deliberate bug: refuse even cached models while the node's configuration is invalid."""
-    fault = self.attempts._configuration.fault
+    fault = self.attempts._configuration.problem
     if fault:
         raise NotReadyError(fault)
     original(self, request, *rest)

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from gpustack_delivery.__main__ import main as run
-from gpustack_delivery.download.reading import Reading
+from gpustack_delivery.download.range_reader import RangeReader
 from gpustack_delivery.httpd import writing
 from gpustack_delivery.store.workers import CHECKPOINT_BYTES, Pool, Workers
 
@@ -77,7 +77,7 @@ def main() -> int:
         probed = usage(folder, os.getpid())
         if not (_PROBES <= probed.other_takes < 1.1 * _PROBES and probed.other_nanoseconds):
             sys.exit("gil.c does not recognize this interpreter's GIL: use CPython 3.11")
-        for owner, name in ((Reading, "_read_piece"), (Pool, "_work"), (writing, "_copy_file")):
+        for owner, name in ((RangeReader, "_read_piece"), (Pool, "_work"), (writing, "_copy_file")):
             _charge_to_bytes(counter, owner, name)
         # Checkpoints are as far apart as in a shard of 5 GB.
         defaults: Any = Workers.__init__.__kwdefaults__

@@ -94,7 +94,7 @@ def collection(node, *, full=False):
     if full:
         spec.pinned.add(DIGESTS["old"])
         node.disk.used_bytes = node.disk.total_bytes
-    configuration = SimpleNamespace(fault=None, spec=spec, watermarks=Mock())
+    configuration = SimpleNamespace(problem=None, spec=spec, watermarks=Mock())
     configuration.watermarks.return_value.watermarks = Watermarks(80, 70)
     parts = {"clock": node.clock, "disk": node.disk, "mounts": node.mounts}
     Collector(node.cache, configuration, Mock(), **parts).collect()

@@ -20,7 +20,7 @@ from gpustack_delivery.download.source import Wanted
 from gpustack_delivery.errors import AttemptError, SourceError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.net.http import Http
-from gpustack_delivery.node.delivery_errors import listing_fault
+from gpustack_delivery.node.attempt_errors import listing_error
 from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.sources.api import unavailable
 from gpustack_delivery.sources.buckets.client import Buckets
@@ -174,7 +174,7 @@ def test_artifact_and_node_statuses_name_the_cause_and_its_remedy(
             assert condition.endswith(f"; {remedy(cause, OF_ARTIFACT)}")
             assert (AT_CONTENT_HOST in condition) == (party == "content host")
             assert "canary" not in condition
-            on_node.append(listing_fault(caught.value, ""))
+            on_node.append(listing_error(caught.value, ""))
         # A download words these statuses alike for all kinds of source.
         if cause not in {Cause.UNREADABLE, Cause.STAND_IN}:
             on_node.append(asked.download())
@@ -200,7 +200,7 @@ def test_a_failure_says_that_it_went_through_a_proxy(party: str, answer: Handler
             with pytest.raises(SourceError) as caught:
                 request()
             assert step_failure(caught.value).message.startswith(f"asking hub.example {route}: ")
-            assert route in str(listing_fault(caught.value, ""))
+            assert route in str(listing_error(caught.value, ""))
         assert route in str(asked.download())
 
 
@@ -238,7 +238,7 @@ def test_every_cause_has_a_remedy() -> None:
 
 def test_a_nodes_status_names_no_file() -> None:
     """A path in a listing error reaches the artifact's owner and the log, but not the status."""
-    fault = listing_fault(unavailable("the hub's folder canary is empty"), "")
+    fault = listing_error(unavailable("the hub's folder canary is empty"), "")
     assert "canary" not in str(fault)
     assert "canary" in fault.detail
     assert "canary" in fault.for_owner

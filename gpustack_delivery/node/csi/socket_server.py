@@ -69,11 +69,11 @@ class SocketServer:
             self._bind()
             keeper = threading.Thread(target=self._keep_bound, name="socket-keeper", daemon=True)
             start(keeper)
-        except HostError as fault:
+        except HostError as error:
             raise ConfigurationError(
                 f"the {WORKERS} threads that answer on {self._path.name} cannot be started: the "
                 "Pod or the node has too many; see podPidsLimit"
-            ) from fault
+            ) from error
         self._keeper = keeper
 
     def needs_restart(self) -> bool:
@@ -141,8 +141,8 @@ class SocketServer:
             _prepare_path(self._path)
             self._close()
             self._bind()
-        except (ConfigurationError, RuntimeError) as fault:  # closing needs a new thread
-            return f"kubelet cannot reach this process: {fault}"
+        except (ConfigurationError, RuntimeError) as error:  # closing needs a new thread
+            return f"kubelet cannot reach this process: {error}"
         _log.warning("the socket %s was deleted or replaced, and is bound again", self._path)
         return None
 

@@ -28,7 +28,7 @@ CONTENT: Final = pattern(SEGMENT * 2 + 5)
 
 @call_and_stream
 @pytest.mark.parametrize("what", HEADS)
-def test_truncated_headers_are_a_transport_fault(http: Http, what: str, via: str) -> None:
+def test_truncated_headers_are_a_transport_error(http: Http, what: str, via: str) -> None:
     head = HEADS[what]
     cuts = [head[:length] for length in range(len(head))]
 

@@ -34,7 +34,7 @@ class FakeHub:
         self.repositories: dict[str, dict[str, bytes]] = {}
         self.gate = threading.Event()
         self.gate.set()
-        self.listing_fault: SourceError | None = None
+        self.listing_error: SourceError | None = None
         self.fetch_fault: AttemptError | None = None
         self.fault_of_token: Callable[[Token | None], SourceError | None] = lambda token: None
         self.listed: list[tuple[str, str, Token | None]] = []
@@ -58,7 +58,7 @@ class FakeHub:
     ) -> tuple[ManifestEntry, ...]:
         """List a repository's files."""
         self.listed.append((repository, commit, token))
-        fault = self.listing_fault or self.fault_of_token(token)
+        fault = self.listing_error or self.fault_of_token(token)
         if fault is not None:
             raise fault.in_public()
         takes = (selection or FileSelection()).takes

@@ -110,7 +110,7 @@ class NodeHarness:
         plugin = self.plugin
         informers = (plugin._artifacts, plugin._reporter._stores, plugin._reporter._bundles)
         has_spec = self.kube.find(NODE_MODEL_STORES, NODE) is not None
-        unapplied = has_spec and plugin._configuration.fault == NOT_CONFIGURED
+        unapplied = has_spec and plugin._configuration.problem == NOT_CONFIGURED
         return all(informer._watch for informer in informers) and not unapplied
 
     def start_with_mount(self, files: dict[str, bytes] = FILES) -> str:

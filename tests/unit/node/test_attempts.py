@@ -109,7 +109,7 @@ def test_a_missing_commit_is_an_integrity_mismatch(node: NodeHarness) -> None:
     gone = SourceError(
         ResolutionReason.REVISION_NOT_FOUND, "HTTP 404", detail="https://hub/org/name"
     )
-    node.hub.listing_fault = gone
+    node.hub.listing_error = gone
     node.start()
     eventually(lambda: "failed, IntegrityMismatch: " in node.publish(digest)[1], "the failure")
     eventually(lambda: node.model(digest).get("reason") == "IntegrityMismatch")
@@ -234,7 +234,7 @@ def test_a_rate_limit_shows_in_the_progress(
     """The mount call's error and the log say that the listing waits for the hub's rate limit."""
     digest = node.add_artifact()
     reason = ResolutionReason.SOURCE_UNAVAILABLE
-    node.hub.listing_fault = SourceError(reason, "HTTP 429", pause_seconds=100)
+    node.hub.listing_error = SourceError(reason, "HTTP 429", pause_seconds=100)
     node.start()
     eventually(lambda: "listing the files; waiting until" in node.publish(digest)[1], "the wait")
     assert "as the source asks: HTTP 429" in caplog.text

@@ -96,10 +96,10 @@ def test_an_artifact_with_a_secret_waits_for_kubelet(node: NodeHarness, digest: 
 def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> None:
     """A new hub endpoint restarts a failed download, without its backoff or a new mount call."""
     digest = node.add_artifact()
-    node.hub.listing_fault = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.listing_error = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: node.publish(digest)[0] == "UNAVAILABLE", "the failure")
-    node.hub.listing_fault = None
+    node.hub.listing_error = None
     node.configure(generation=2, hub={"huggingFaceEndpoint": "https://mirror.example"})
     eventually(lambda: node.model(digest).get("state") == "Ready", "a published tree")
 
@@ -107,10 +107,10 @@ def test_a_corrected_hub_configuration_is_tried_at_once(node: NodeHarness) -> No
 def test_a_correction_while_the_plugin_is_down_ends_the_backoff(node: NodeHarness) -> None:
     """A changed hub endpoint ends the backoff, but a restart alone does not."""
     digest = node.add_artifact()
-    node.hub.listing_fault = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.listing_error = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: "503" in node.publish(digest)[1], "the failure")
-    node.hub.listing_fault = None
+    node.hub.listing_error = None
     node.restart()
     node.configure(generation=2)
     eventually(lambda: node.status().get("observedGeneration") == 2, "a report")
@@ -140,10 +140,10 @@ def test_turning_peer_sync_on_ends_the_backoff_of_a_model_without_a_source(
     node: NodeHarness,
 ) -> None:
     digest = node.add_artifact()
-    node.hub.listing_fault = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.listing_error = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: "503" in node.publish(digest)[1], "the failure")
-    node.hub.listing_fault = None
+    node.hub.listing_error = None
     node.configure(generation=2, peerSyncEnabled=False)
     eventually(lambda: node.status().get("observedGeneration") == 2, "a report")
     assert node.publish(digest)[0] == "UNAVAILABLE"
@@ -183,11 +183,11 @@ def test_an_unreadable_folder_of_one_pod_does_not_delay_the_next(
 ) -> None:
     first = node.add_artifact()
     second = node.add_artifact("other", repository="org/other", files={"a": b"other"})
-    node.hub.listing_fault = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
+    node.hub.listing_error = SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "HTTP 503")
     node.start()
     eventually(lambda: "503" in node.publish(first, "u1")[1], "the first failure")
     eventually(lambda: "503" in node.publish(second, "u2", name="other")[1], "the second failure")
-    node.hub.listing_fault = None
+    node.hub.listing_error = None
     with monkeypatch.context() as patch:
         make_unreadable(patch, node.pods / "u1")
         change_hub(node)

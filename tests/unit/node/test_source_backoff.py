@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.errors import AttemptError, FailureReason, ResolutionReason, SourceError
-from gpustack_delivery.node.delivery import Delivery
+from gpustack_delivery.node.attempt_steps import AttemptSteps
 from gpustack_delivery.redaction import Token
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import COMMIT, NodeHarness
@@ -53,7 +53,7 @@ def test_an_earlier_releases_backoff_applies_to_all_sources_unless_only_peers_fa
     node: NodeHarness, commit: str, code: str
 ) -> None:
     digest = node.add_artifact(revision=commit)
-    node.hub.listing_fault = DOWN
+    node.hub.listing_error = DOWN
     node.start()
     fail(node, digest)
     node.stop()
@@ -97,7 +97,7 @@ def test_a_corrected_token_waits_only_the_first_minute(node: NodeHarness) -> Non
 def test_two_dead_sources_each_back_off(node: NodeHarness) -> None:
     digest = node.add_artifact()
     node.add_artifact("copy", "team-b", repository="other/copy")
-    node.hub.listing_fault = DOWN
+    node.hub.listing_error = DOWN
     node.start()
     for seconds in (60, 120):
         assert fail(node, digest) == seconds
@@ -132,11 +132,11 @@ def test_only_an_attempt_that_gets_further_than_all_before_resets_the_backoff(
 ) -> None:
     kept = iter([0, 0, 100, 200, 0, 200, 300])
 
-    def run(delivery: Delivery) -> None:
-        delivery.attempt.listed(1000, next(kept))
+    def run(steps: AttemptSteps) -> None:
+        steps.attempt.listed(1000, next(kept))
         raise AttemptError(FailureReason.SOURCE_UNAVAILABLE, "HTTP 502")
 
-    monkeypatch.setattr(Delivery, "run", run)
+    monkeypatch.setattr(AttemptSteps, "run", run)
     digest = node.add_artifact()
     node.start()
     for minutes in (1, 2, 1, 1, 2, 4, 1):

@@ -54,7 +54,7 @@ from gpustack_delivery.decisions.pods.volumes import (
 from gpustack_delivery.decisions.readiness import is_outdated_refusal, never_mounts, refusal
 from gpustack_delivery.errors import FailureReason, ForbiddenError
 from gpustack_delivery.kube.objects import event_time, get_or_none, last_event
-from gpustack_delivery.node.delivery_errors import SOURCE_FAILURES
+from gpustack_delivery.node.attempt_errors import SOURCE_FAILURES
 
 _KEEP_THEM: Final = "; keep the Pods until a new one has started, and postpone drains"
 _CANNOT_RESTART: Final = "would not survive an eviction or a reboot"

@@ -44,12 +44,12 @@ class BackingOffError(NotReadyError):
         self.for_owner = for_owner
 
 
-def details_for_owner(fault: AttemptError) -> str | None:
+def details_for_owner(error: AttemptError) -> str | None:
     """Return the details that a failure's public message omits, such as the file, or None."""
-    if not fault.path:
-        return fault.for_owner or None
-    words = f"the file {fault.path!a:.200} failed: {fault}"
-    if fault.reason is FailureReason.INTEGRITY_MISMATCH:
+    if not error.path:
+        return error.for_owner or None
+    words = f"the file {error.path!a:.200} failed: {error}"
+    if error.reason is FailureReason.INTEGRITY_MISMATCH:
         words += (
             "; have it repaired at the source or, only if the model works without it, leave it "
             "out with ignorePatterns in a new artifact, which has another digest"
@@ -57,25 +57,25 @@ def details_for_owner(fault: AttemptError) -> str | None:
     return words
 
 
-def with_secret_hint(fault: AttemptError) -> AttemptError:
-    """Return the fault; if the source denied access, add a hint that no token was sent."""
-    if fault.reason is not FailureReason.ACCESS_DENIED or isinstance(fault, WithheldError):
-        return fault
-    if fault.cause is Cause.WEB_PAGE:  # a token would not get past a web filter
-        return fault
-    return fault.reword(f"{fault}; no token was sent, see nodePublishSecretRef")
+def with_secret_hint(error: AttemptError) -> AttemptError:
+    """Return the error; if the source denied access, add a hint that no token was sent."""
+    if error.reason is not FailureReason.ACCESS_DENIED or isinstance(error, WithheldError):
+        return error
+    if error.cause is Cause.WEB_PAGE:  # a token would not get past a web filter
+        return error
+    return error.reword(f"{error}; no token was sent, see nodePublishSecretRef")
 
 
-def with_overwrite_hint(fault: AttemptError, kind: SourceKind) -> AttemptError:
+def with_overwrite_hint(error: AttemptError, kind: SourceKind) -> AttemptError:
     """Explain an integrity failure at a source whose files can be overwritten, such as S3."""
-    if fault.reason is not FailureReason.INTEGRITY_MISMATCH or not kind.record.overwritten:
-        return fault
-    if not str(fault):
-        return fault.reword(kind.record.overwritten)
-    return fault.reword(f"{fault}; {kind.record.overwritten}")
+    if error.reason is not FailureReason.INTEGRITY_MISMATCH or not kind.record.overwritten:
+        return error
+    if not str(error):
+        return error.reword(kind.record.overwritten)
+    return error.reword(f"{error}; {kind.record.overwritten}")
 
 
-def listing_fault(fault: SourceError, summary: str) -> AttemptError:
+def listing_error(error: SourceError, summary: str) -> AttemptError:
     """Convert a source's failure to list files into an AttemptError; `summary` replaces its text.
 
     Rules: NS-FR-02, NS-FR-03.
@@ -85,15 +85,15 @@ def listing_fault(fault: SourceError, summary: str) -> AttemptError:
         ResolutionReason.SOURCE_UNAVAILABLE: FailureReason.SOURCE_UNAVAILABLE,
     }
     # Any other reason means that the commit does not have the resolved files.
-    reason = reasons.get(fault.reason, FailureReason.INTEGRITY_MISMATCH)
-    invalid = fault.reason is ResolutionReason.INVALID_MANIFEST
+    reason = reasons.get(error.reason, FailureReason.INTEGRITY_MISMATCH)
+    invalid = error.reason is ResolutionReason.INVALID_MANIFEST
     what = "cannot be a manifest" if invalid else "failed"
-    message = summary or fault.public or f"the listing {what}; the plugin's log says why"
-    message = with_route(message, fault.route)
-    detail = f"{fault.with_host()} {fault.detail}".rstrip()
-    failure = AttemptError(reason, message, detail=detail, pause_seconds=fault.pause_seconds)
+    message = summary or error.public or f"the listing {what}; the plugin's log says why"
+    message = with_route(message, error.route)
+    detail = f"{error.with_host()} {error.detail}".rstrip()
+    failure = AttemptError(reason, message, detail=detail, pause_seconds=error.pause_seconds)
     if summary:
         return failure
-    if fault.public != str(fault):
-        failure.for_owner = fault.with_host()
-    return failure.because(fault.cause)
+    if error.public != str(error):
+        failure.for_owner = error.with_host()
+    return failure.because(error.cause)

@@ -34,7 +34,7 @@ _SKIP_BYTES: Final = 256 << 10
 
 
 @dataclass(slots=True)
-class Reading:
+class RangeReader:
     """Sends one range request and passes its body to the store, on a thread of the scheduler."""
 
     transfer: Transfer
@@ -63,8 +63,8 @@ class Reading:
                 while request.position < request.end:
                     self._read_piece(body)
                 self.transfer.completed(request)
-        except TransportError as fault:
-            raise lost(fault, host, route, stalled=request.stalled) from None
+        except TransportError as error:
+            raise lost(error, host, route, stalled=request.stalled) from None
 
     def _skip(self, body: Body, size_bytes: int) -> None:
         """Discard the bytes before the range, in a response that is the whole file."""

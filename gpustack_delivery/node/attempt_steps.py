@@ -37,15 +37,15 @@ from gpustack_delivery.errors import (
     ResolutionReason,
     SourceError,
 )
-from gpustack_delivery.node.attempt_state import Attempt
-from gpustack_delivery.node.collector import Collector
-from gpustack_delivery.node.configuration import Configuration, SourceConnection
-from gpustack_delivery.node.delivery_errors import (
+from gpustack_delivery.node.attempt_errors import (
     WithheldError,
-    listing_fault,
+    listing_error,
     with_overwrite_hint,
     with_secret_hint,
 )
+from gpustack_delivery.node.attempt_state import Attempt
+from gpustack_delivery.node.collector import Collector
+from gpustack_delivery.node.configuration import Configuration, SourceConnection
 from gpustack_delivery.node.gate import TreeGate
 from gpustack_delivery.node.metrics import Metrics
 from gpustack_delivery.peers.steering import Steering
@@ -57,7 +57,7 @@ from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.partials import Workspace, partial_bytes
 
-_NewDelivery = Callable[[MountGrant, Attempt, Workspace], "Delivery"]
+_NewSteps = Callable[[MountGrant, Attempt, Workspace], "AttemptSteps"]
 _LISTING_TRIES: Final = 6
 _IMPORT_POLL_SECONDS: Final = 5.0
 _IMPORTING: Final = "an import is writing this model; if it hangs, end that command"
@@ -65,7 +65,7 @@ _ENDS_ATTEMPT: Final = frozenset({FailureReason.CANCELED, FailureReason.INSUFFIC
 _log = logging.getLogger(__name__)
 
 
-def deliver(attempt: Attempt, cache: NodeCache, clock: Clock, new_delivery: _NewDelivery) -> None:
+def run_attempt(attempt: Attempt, cache: NodeCache, clock: Clock, new_steps: _NewSteps) -> None:
     """Download and publish a tree, trying the source of each artifact that wants it in turn.
 
     While an import writes the digest, the attempt only waits. It keeps its artifacts and their
@@ -81,7 +81,7 @@ def deliver(attempt: Attempt, cache: NodeCache, clock: Clock, new_delivery: _New
             with cache.partials.begin(digest, records.get(digest).last_attempt) as workspace:
                 if workspace:
                     records.update(digest, last_attempt=workspace.number)
-                    return _try_sources(attempt, workspace, new_delivery)
+                    return _try_sources(attempt, workspace, new_steps)
             _await_import(attempt, cache, clock)
     except (OSError, HostError) as error:
         raise disk_fault(error) from error
@@ -100,15 +100,15 @@ def _await_import(attempt: Attempt, cache: NodeCache, clock: Clock) -> None:
         attempt.awaits_import = False
 
 
-def _try_sources(attempt: Attempt, workspace: Workspace, new_delivery: _NewDelivery) -> None:
+def _try_sources(attempt: Attempt, workspace: Workspace, new_steps: _NewSteps) -> None:
     refusal = AttemptError(FailureReason.SOURCE_UNAVAILABLE, "no artifact asks for it")
     for grant in attempt.try_sources():
         try:
-            return new_delivery(grant, attempt, workspace).run()
-        except AttemptError as fault:
-            if fault.reason in _ENDS_ATTEMPT:
+            return new_steps(grant, attempt, workspace).run()
+        except AttemptError as error:
+            if error.reason in _ENDS_ATTEMPT:
                 raise
-            refusal = fault
+            refusal = error
             if not attempt.has_credential(grant):
                 refusal = with_secret_hint(refusal)
             refusal = with_overwrite_hint(refusal, grant.source.kind)
@@ -117,8 +117,8 @@ def _try_sources(attempt: Attempt, workspace: Workspace, new_delivery: _NewDeliv
 
 
 @dataclass(frozen=True, slots=True)
-class Delivery:
-    """The part of an attempt that uses one artifact's repository and credential.
+class AttemptSteps:
+    """The steps of an attempt, with one artifact's repository and credential.
 
     Args:
         peers: None when peer sync is off.
@@ -235,10 +235,10 @@ class Delivery:
         try:
             client = source_connection.client(self.grant.source.kind)
             client.signer(self.grant.source.repository, None)  # fails if its server is not named
-        except (ConfigurationError, SourceError) as fault:
+        except (ConfigurationError, SourceError) as error:
             raise AttemptError(
-                FailureReason.INVALID_REQUEST, str(fault), detail=fault.detail
-            ) from fault
+                FailureReason.INVALID_REQUEST, str(error), detail=error.detail
+            ) from error
         return client
 
     def _manifest(self, client: SourceClient | None, steering: Steering | None) -> Manifest:
@@ -250,14 +250,14 @@ class Delivery:
         Rules: NS-DL-05, NS-FR-03.
         """
         for retries_left in reversed(range(_LISTING_TRIES)):
-            unavailable = self._no_peer_fault()
+            unavailable = self._no_peer_error()
             if client is not None:
                 try:
                     return self._list(client)
-                except AttemptError as fault:
-                    if fault.reason is not FailureReason.SOURCE_UNAVAILABLE:
+                except AttemptError as error:
+                    if error.reason is not FailureReason.SOURCE_UNAVAILABLE:
                         raise
-                    unavailable = fault
+                    unavailable = error
             if steering is not None:
                 manifest = self._peer_listing(steering)
                 if manifest is not None:
@@ -294,7 +294,7 @@ class Delivery:
             return allowed_namespaces_of(self.attempt.sources(), ())
         return allowed_namespaces_of(self.attempt.sources(), steering.allowed_by_peer.values())
 
-    def _no_peer_fault(self) -> AttemptError:
+    def _no_peer_error(self) -> AttemptError:
         message = f"no node holds {self.attempt.digest}"
         if self.grant.peers_only:
             message += ", and its source no longer does; see the ModelArtifact's Degraded condition"
@@ -322,14 +322,14 @@ class Delivery:
                     repository, commit, token, FileSelection(self.grant.patterns)
                 )
                 manifest = Manifest.of(found)
-            except SourceError as fault:
+            except SourceError as error:
                 if cancellation.requested:
-                    raise AttemptError(FailureReason.CANCELED) from fault
-                if fault.foreign and self.grant.in_outage:
+                    raise AttemptError(FailureReason.CANCELED) from error
+                if error.foreign and self.grant.in_outage:
                     # The worker decides whether a proxy's denial counts. If not, peers may help.
-                    fault.reason = ResolutionReason.SOURCE_UNAVAILABLE
+                    error.reason = ResolutionReason.SOURCE_UNAVAILABLE
                 late = open_request.too_long if open_request.aborted else ""
-                raise listing_fault(fault, late) from fault
+                raise listing_error(error, late) from error
         if cancellation.requested:
             raise AttemptError(FailureReason.CANCELED)
         if manifest.digest != self.attempt.digest:
