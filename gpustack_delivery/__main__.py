@@ -36,10 +36,10 @@ def main(argv: Sequence[str] | None = None, program: str = PROGRAM) -> int:
         status = command.run(parser.read(arguments[1:]))
         sys.stdout.flush()
         return status
-    except ConfigurationError as fault:
-        return _report_error(f"{program} {name}", str(fault), 2)
-    except SourceError as fault:
-        message = with_remedy(fault.with_host(), fault.cause, OF_COMMAND)
+    except ConfigurationError as error:
+        return _report_error(f"{program} {name}", str(error), 2)
+    except SourceError as error:
+        message = with_remedy(error.with_host(), error.cause, OF_COMMAND)
         return _report_error(f"{program} {name}", message, 1)
     except DeliveryError as error:
         return _report_error(f"{program} {name}", str(error), 1)

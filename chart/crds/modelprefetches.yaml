@@ -77,7 +77,7 @@ spec:
                   properties:
                     instanceTypes:
                       type: array
-                      description: Names of InstanceTypes. Nodes that match any of them are targets.
+                      description: Names of InstanceTypes. The target nodes match any of them.
                       minItems: 1
                       maxItems: 8
                       x-kubernetes-list-type: atomic
@@ -127,7 +127,7 @@ spec:
                 minReady:
                   type: integer
                   format: int32
-                  description: The number of ready nodes needed for the Available condition; 0 means all targets.
+                  description: The number of ready nodes needed for the Available condition; 0 means all target nodes.
                   minimum: 0
                   default: 0
                 retention:
@@ -137,7 +137,7 @@ spec:
                     pinned:
                       type: boolean
                       description: >-
-                        Protects the model from garbage collection on all targets. Requires allowPinned in the
+                        Protects the model from garbage collection on all target nodes. Requires allowPinned in the
                         ModelStoreBinding.
                     ttlAfterLastUse:
                       type: string

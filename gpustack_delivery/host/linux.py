@@ -1,6 +1,6 @@
 """The Linux implementations of `ports.Clock`, `ports.Disk` and `ports.Mounts`.
 
-Every OSError is converted to a `HostError`. The OSError remains the fault's cause, so that a caller
+Every OSError is converted to a `HostError`. The OSError remains the error's cause, so that a caller
 can tell a full disk from a broken one. The clock, `usage` and the syncs also work on macOS.
 """
 
@@ -66,7 +66,7 @@ class KernelDisk:
 
         Rule: OP-CAP-01.
         """
-        with _host_fault("read the usage of the filesystem", path):
+        with _system_call("read the usage of the filesystem", path):
             facts = os.statvfs(path)
         total = facts.f_blocks * facts.f_frsize
         return FilesystemUsage(
@@ -78,7 +78,7 @@ class KernelDisk:
 
         On filesystems with subvolumes, such as btrfs, `st_dev` differs from that number.
         """
-        with _host_fault("read the device of the filesystem", path):
+        with _system_call("read the device of the filesystem", path):
             return _device_of(*_mount_of(path))
 
     def sync_file(self, path: Path) -> None:
@@ -110,7 +110,7 @@ class KernelMounts:
         """
         with (
             self._serialized(),
-            _host_fault("read the mount table", self._table_file),
+            _system_call("read the mount table", self._table_file),
             self._table_file.open("rb", buffering=0) as file,
         ):
             changes = select.poll()
@@ -124,7 +124,7 @@ class KernelMounts:
 
     def is_shared(self, path: Path) -> bool:
         """Return whether mounts below a path propagate to other mount namespaces."""
-        with _host_fault("read the mount that holds the folder", path):
+        with _system_call("read the mount that holds the folder", path):
             fields = _mount_line(_mount_of(path)[0])
         return any(field.startswith(b"shared:") for field in fields[6:-4])
 
@@ -135,7 +135,7 @@ class KernelMounts:
 
         Rule: NS-MNT-05.
         """
-        with self._serialized(), _host_fault("mount the model read-only", target):
+        with self._serialized(), _system_call("mount the model read-only", target):
             try:
                 kernel.attach_read_only(source, target)
             except OSError as error:
@@ -151,7 +151,7 @@ class KernelMounts:
 
     def unmount(self, target: Path) -> None:
         """Unmount the topmost mount of a target; do nothing if there is none."""
-        with self._serialized(), _host_fault("unmount the target", target):
+        with self._serialized(), _system_call("unmount the target", target):
             try:
                 kernel.unmount(target)
             except OSError as error:
@@ -228,7 +228,7 @@ def _unescape(field: bytes) -> str:
 
 
 def _sync(path: Path, flags: int) -> None:
-    with _host_fault("sync to disk", path):
+    with _system_call("sync to disk", path):
         descriptor = os.open(path, flags | os.O_CLOEXEC)
         try:
             _flush_to_disk(descriptor)
@@ -242,7 +242,7 @@ def _sync(path: Path, flags: int) -> None:
 
 
 @contextmanager
-def _host_fault(doing: str, path: Path) -> Iterator[None]:
+def _system_call(doing: str, path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -82,8 +82,8 @@ class Watchdog(BackgroundThread):
                     start(prober)
                 elif silent >= _SILENT_INTERVALS:
                     self._hangs()
-            except (KubeError, HostError) as fault:
-                _log.warning("the watchdog will try again: %s detail=%s", fault, fault.detail)
+            except (KubeError, HostError) as error:
+                _log.warning("the watchdog will try again: %s detail=%s", error, error.detail)
 
     def _lasts(self, work: object) -> bool:
         """Wait one probe interval; return whether the `watching` block of `work` still runs."""

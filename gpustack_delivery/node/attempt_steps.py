@@ -52,7 +52,7 @@ from gpustack_delivery.peers.steering import Steering
 from gpustack_delivery.peers.sync import PeerSync
 from gpustack_delivery.ports import Clock, SourceClient
 from gpustack_delivery.sources.timeouts import SourceTimeouts
-from gpustack_delivery.store.files import disk_fault
+from gpustack_delivery.store.files import disk_error
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.partials import Workspace, partial_bytes
@@ -84,7 +84,7 @@ def run_attempt(attempt: Attempt, cache: NodeCache, clock: Clock, new_steps: _Ne
                     return _try_sources(attempt, workspace, new_steps)
             _await_import(attempt, cache, clock)
     except (OSError, HostError) as error:
-        raise disk_fault(error) from error
+        raise disk_error(error) from error
 
 
 def _await_import(attempt: Attempt, cache: NodeCache, clock: Clock) -> None:

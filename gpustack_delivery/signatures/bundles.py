@@ -72,7 +72,7 @@ class _Envelope:
 
 
 def not_signed(message: str) -> SourceError:
-    """Return a `NotSigned` fault."""
+    """Return a `NotSigned` error."""
     return SourceError(ResolutionReason.NOT_SIGNED, message)
 
 

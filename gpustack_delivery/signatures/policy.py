@@ -69,13 +69,13 @@ class TrustedSigner:
 
 @dataclass(frozen=True, slots=True)
 class SignatureRequirement:
-    """The signers that a namespace accepts. If the policy is invalid, `fault` says why.
+    """The signers that a namespace accepts. If the policy is invalid, `problem` says why.
 
-    No artifact meets a requirement that has a fault.
+    No artifact meets a requirement that has a problem.
     """
 
     signers: tuple[TrustedSigner, ...] = ()
-    fault: str = ""
+    problem: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,8 +95,8 @@ def requirement_of(text: str, namespace: str) -> SignatureRequirement | None:
     """Return a namespace's requirement under a policy, or None if it needs no signatures."""
     try:
         policy = parse_policy(text)
-    except ValueError as fault:
-        return SignatureRequirement(fault=str(fault))
+    except ValueError as error:
+        return SignatureRequirement(problem=str(error))
     here = {_EVERY, namespace}
     if not here & policy.namespaces:
         return None
@@ -130,8 +130,8 @@ def parse_policy(text: str) -> SignaturePolicy:
     for number, entry in enumerate(document["signers"], 1):
         try:
             signers.append(_signer(entry))
-        except ValueError as fault:
-            raise ValueError(f"has a signer, number {number}, that {fault}") from None
+        except ValueError as error:
+            raise ValueError(f"has a signer, number {number}, that {error}") from None
     return SignaturePolicy(_namespaces(document["namespaces"]), tuple(signers))
 
 

@@ -119,24 +119,24 @@ def post_form(http: Http, url: str, form: bytes) -> HttpResponse:
 
 @contextmanager
 def _as_source_errors(url: str) -> Iterator[None]:
-    """Report network errors as `SourceUnavailable`, and credential faults as `AccessDenied`.
+    """Report network errors as `SourceUnavailable`, and credential errors as `AccessDenied`.
 
     Rule: AR-HF-02.
     """
     try:
         yield
-    except CredentialError as fault:
-        raise SourceError(ResolutionReason.ACCESS_DENIED, str(fault)).in_public() from fault
-    except TransportError as fault:
-        pause = fault.seconds if isinstance(fault, RateLimitedError) else 0.0
-        message = str(fault)
-        if fault.redirected_to:
-            message += f" {fault.where}"
-        answered = isinstance(fault, RateLimitedError)
-        failure = unavailable(message, detail=fault.detail, answered=answered, pause_seconds=pause)
-        failure.root_error = fault.root_error
-        failure.because(fault.cause).in_public()
-        raise failure.at(fault.redirected_to or _host(url), fault.route) from fault
+    except CredentialError as error:
+        raise SourceError(ResolutionReason.ACCESS_DENIED, str(error)).in_public() from error
+    except TransportError as error:
+        pause = error.seconds if isinstance(error, RateLimitedError) else 0.0
+        message = str(error)
+        if error.redirected_to:
+            message += f" {error.where}"
+        answered = isinstance(error, RateLimitedError)
+        failure = unavailable(message, detail=error.detail, answered=answered, pause_seconds=pause)
+        failure.root_error = error.root_error
+        failure.because(error.cause).in_public()
+        raise failure.at(error.redirected_to or _host(url), error.route) from error
 
 
 def _host(url: str) -> str:
@@ -145,11 +145,11 @@ def _host(url: str) -> str:
 
 @contextmanager
 def within_limit(what: str, limit_bytes: int) -> Iterator[None]:
-    """Turn a too-large response within the block into a `ManifestTooLarge` fault about `what`."""
+    """Turn a too-large response within the block into a `ManifestTooLarge` error about `what`."""
     try:
         yield
-    except SourceError as fault:
-        if not isinstance(fault.__cause__, BodyTooLargeError):
+    except SourceError as error:
+        if not isinstance(error.__cause__, BodyTooLargeError):
             raise
         message = f"{what} is over {limit_bytes >> 20} MiB"
         raise SourceError(ResolutionReason.MANIFEST_TOO_LARGE, message).in_public() from None
@@ -164,8 +164,8 @@ def for_each(request: Callable[[ManifestEntry], None], files: Sequence[ManifestE
         with tracked_by(operation):
             try:
                 request(entry)
-            except SourceError as fault:
-                fault.path = entry.path
+            except SourceError as error:
+                error.path = entry.path
                 raise
         if isinstance(operation, SourceCall):
             with counting:
@@ -242,7 +242,7 @@ def read_first_byte(
     succeeds for an archived object, and which some registries refuse.
 
     Args:
-        refusal: turns a response other than 200 or 206 into a fault.
+        refusal: turns a response other than 200 or 206 into an error.
     """
     with _as_source_errors(url):
         for headers in (_FIRST_BYTE, _PLAIN):
@@ -301,7 +301,7 @@ def check_access(
     Rule: AR-REV-01.
 
     Args:
-        refusal: turns an error response into a fault.
+        refusal: turns an error response into an error.
         head_first: send a HEAD first, and skip the GET if it is refused or redirected to the file.
     """
     chain = RedirectChain(url, token)
@@ -347,7 +347,7 @@ def _reject_login_or_proxy(response: HttpResponse, url: str) -> HttpResponse:
 
 
 def no_proof(response: HttpResponse, answer: str) -> SourceError:
-    """Return the fault for a response about a file that neither grants nor denies access."""
+    """Return the error for a response about a file that neither grants nor denies access."""
     if response.left_origin:
         answer += f" {AT_CONTENT_HOST}"
     return _stand_in(response, f"the request for a file was answered with {answer}")
@@ -357,8 +357,8 @@ def _stand_in(response: HttpResponse, what: str) -> SourceError:
     return _sent(response, unavailable(f"{what}; {Cause.STAND_IN}"), Cause.STAND_IN)
 
 
-def _sent(response: HttpResponse, fault: SourceError, cause: Cause | None) -> SourceError:
-    return fault.because(cause).in_public().at(_host(response.url), response.route)
+def _sent(response: HttpResponse, error: SourceError, cause: Cause | None) -> SourceError:
+    return error.because(cause).in_public().at(_host(response.url), response.route)
 
 
 def head_on_hub(http: Http, url: str, token: Credential) -> HttpResponse:
@@ -402,7 +402,7 @@ def escaped_repository(repository: str) -> str:
 def unavailable(
     message: str, *, detail: str = "", answered: bool = True, pause_seconds: float = 0.0
 ) -> SourceError:
-    """Return a `SourceUnavailable` fault."""
+    """Return a `SourceUnavailable` error."""
     return SourceError(
         ResolutionReason.SOURCE_UNAVAILABLE,
         message,
@@ -413,7 +413,7 @@ def unavailable(
 
 
 def unexpected_response(response: HttpResponse, status_text: str) -> SourceError:
-    """Return the fault for a response that is neither a success nor a denial.
+    """Return the error for a response that is neither a success nor a denial.
 
     Args:
         status_text: the status, and the hub's own code if it has one.
@@ -425,10 +425,10 @@ def unexpected_response(response: HttpResponse, status_text: str) -> SourceError
         if response.status in {401, 403, 404}:
             message = f"{Cause.BLOCKED}, {message}"
             cause = Cause.BLOCKED
-    fault = unavailable(
+    error = unavailable(
         message, answered=response.status < 500, pause_seconds=response.pause_seconds
     )
-    return _sent(response, fault, cause)
+    return _sent(response, error, cause)
 
 
 def refusal_of(
@@ -440,7 +440,7 @@ def refusal_of(
     cause: Cause | None = Cause.INACCESSIBLE,
     what: str = "",
 ) -> SourceError:
-    """Return the fault for an unsuccessful response; `decisions.refusals` chooses its reason.
+    """Return the error for an unsuccessful response; `decisions.refusals` chooses its reason.
 
     Rules: AR-MS-03, NS-FR-02, NS-FR-03.
 
@@ -462,22 +462,22 @@ def refusal_of(
     if response.left_origin:
         message = f"{message}, {Cause.CREDENTIAL_DROPPED}"
         cause = Cause.CREDENTIAL_DROPPED
-    fault = _sent(response, SourceError(reason, f"{what} {message}".lstrip()), cause)
-    fault.foreign = server is ServerKind.MODEL_HUB and not is_from_hub(response)
-    return fault.in_public(f"the source {message}" if what else message)
+    error = _sent(response, SourceError(reason, f"{what} {message}".lstrip()), cause)
+    error.foreign = server is ServerKind.MODEL_HUB and not is_from_hub(response)
+    return error.in_public(f"the source {message}" if what else message)
 
 
-def with_reason(fault: SourceError, text: object) -> SourceError:
-    """Append a server's error text to a fault, but not to `fault.public`: it may name a tenant."""
-    return fault.reword(f"{fault}{quote_server(text)}")
+def with_reason(error: SourceError, text: object) -> SourceError:
+    """Append a server's error text to an error, but not to `error.public`: it may name a tenant."""
+    return error.reword(f"{error}{quote_server(text)}")
 
 
 def accepts_token(http: Http, url: str, token: Token, *, rejections: Container[int]) -> bool:
     """Ask a hub's identity endpoint about a token; False if an API sends one of `rejections`."""
     try:
         response = call(http, "GET", url, token, follow=False)
-    except SourceError as fault:
-        if isinstance(fault.__cause__, CredentialError):
+    except SourceError as error:
+        if isinstance(error.__cause__, CredentialError):
             return False
         raise
     # A proxy's page or plain text says nothing about the token.
@@ -488,12 +488,12 @@ def accepts_token(http: Http, url: str, token: Token, *, rejections: Container[i
 
 
 def invalid(message: str) -> SourceError:
-    """Return an `InvalidManifest` fault."""
+    """Return an `InvalidManifest` error."""
     return SourceError(ResolutionReason.INVALID_MANIFEST, message)
 
 
 def revision_not_found() -> SourceError:
-    """Return a `RevisionNotFound` fault."""
+    """Return a `RevisionNotFound` error."""
     return SourceError(
         ResolutionReason.REVISION_NOT_FOUND, "the repository has no such revision"
     ).in_public()

@@ -39,11 +39,11 @@ def advertised_commit(http: Http, repository: str, revision: str, token: Token |
     url = f"{repository}/info/refs?service=git-upload-pack"
     try:
         response = call(http, "GET", url, None, headers=headers)
-    except SourceError as fault:
+    except SourceError as error:
         failure = unavailable(
-            f"git: {fault}", answered=fault.answered, pause_seconds=fault.pause_seconds
+            f"git: {error}", answered=error.answered, pause_seconds=error.pause_seconds
         )
-        raise failure.because(fault.cause).at(fault.host, fault.route) from fault
+        raise failure.because(error.cause).at(error.host, error.route) from error
     if response.status != 200:
         message = f"git: HTTP {response.status}"
         if response.status in {404, 405, 501}:

@@ -128,10 +128,10 @@ class Registries(SourceClient):
         login = self.signer(repository, token)
 
         def refusal(entry: ManifestEntry, response: HttpResponse) -> SourceError:
-            fault = _refusal(response, login)
-            if fault.reason is ResolutionReason.REVISION_NOT_FOUND:
-                fault.reword(f"the repository lacks the blob of {entry.path!a:.200}; push it again")
-            return fault
+            error = _refusal(response, login)
+            if error.reason is ResolutionReason.REVISION_NOT_FOUND:
+                error.reword(f"the repository lacks the blob of {entry.path!a:.200}; push it again")
+            return error
 
         def read(entry: ManifestEntry) -> None:
             url = self.file_url(repository, commit, entry)
@@ -213,8 +213,8 @@ class Registries(SourceClient):
         """Return the decoded OCI manifest of a tag or digest, or {} if there is none."""
         try:
             return dict(decode(self.manifest(repository, revision, token), dict))
-        except SourceError as fault:
-            if fault.reason is not ResolutionReason.REVISION_NOT_FOUND:
+        except SourceError as error:
+            if error.reason is not ResolutionReason.REVISION_NOT_FOUND:
                 raise
             return {}
 
@@ -336,7 +336,7 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
 
 
 def _refusal(response: HttpResponse, login: RegistryLogin) -> SourceError:
-    fault = refusal_of(response, ServerKind.REGISTRY)
+    error = refusal_of(response, ServerKind.REGISTRY)
     if response.status == 401 and login.refusal:
-        return with_reason(fault, login.refusal)
-    return with_reason(fault, registry_message(response))
+        return with_reason(error, login.refusal)
+    return with_reason(error, registry_message(response))

@@ -108,9 +108,9 @@ class RegistryLogin(Signer):
         url = realm + separator + urlencode(query)
         try:
             return self._ask_for_token(url)
-        except TransportError as fault:
-            fault.redirected_to = urlsplit(url).netloc
-            fault.where = "at the registry's token service"
+        except TransportError as error:
+            error.redirected_to = urlsplit(url).netloc
+            error.where = "at the registry's token service"
             raise
 
     def _ask_for_token(self, url: str) -> tuple[str, Token] | None:
@@ -136,8 +136,8 @@ class RegistryLogin(Signer):
         if is_web_page(response.headers):
             what = Cause.WEB_PAGE
             cause = Cause.WEB_PAGE
-        fault = TransportError(f"{what}, HTTP {response.status}")
-        raise fault.because(cause_of_status(response.status) or cause)
+        error = TransportError(f"{what}, HTTP {response.status}")
+        raise error.because(cause_of_status(response.status) or cause)
 
 
 def _challenges(header: str) -> dict[str, dict[str, str]]:

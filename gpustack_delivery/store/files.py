@@ -219,7 +219,7 @@ def check_names(tree: Path, manifest: Manifest) -> None:
             raise HostError(message, detail=f"path={entry.path!r}")
 
 
-def disk_fault(error: OSError | HostError) -> DiskError:
+def disk_error(error: OSError | HostError) -> DiskError:
     """Convert a filesystem error to the DiskError with which a download attempt fails."""
     cause = error if isinstance(error, OSError) else error.__cause__
     detail = getattr(error, "detail", "") or str(error)
@@ -239,7 +239,7 @@ def as_disk_error() -> Iterator[None]:
     try:
         yield
     except (OSError, HostError) as error:
-        raise disk_fault(error) from error
+        raise disk_error(error) from error
 
 
 def record_name(target: str) -> str:
@@ -418,5 +418,5 @@ def log_host_error(message: str) -> Iterator[None]:
     """Log and suppress a HostError, for a step whose failure must not fail the caller."""
     try:
         yield
-    except HostError as fault:
-        _log.error("%s: %s detail=%s", message, fault, fault.detail)
+    except HostError as error:
+        _log.error("%s: %s detail=%s", message, error, error.detail)

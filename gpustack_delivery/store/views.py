@@ -199,9 +199,9 @@ class HubCacheView:
                         if not ingest.copy(entry, file.readinto):
                             raise DamagedCopyError(f"{entry.path!r}: its copy has another digest")
                 return ingest.seal(published_at=0).directory
-        except AttemptError as fault:
-            message = f"the files cannot be copied for this layout: {fault}"
-            raise HostError(message, detail=fault.detail) from fault
+        except AttemptError as error:
+            message = f"the files cannot be copied for this layout: {error}"
+            raise HostError(message, detail=error.detail) from error
 
     @property
     def _top(self) -> Path:

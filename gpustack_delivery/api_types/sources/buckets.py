@@ -75,7 +75,7 @@ class Layout:
         """Return the form of the address in `checksums`, for messages."""
         return f"{self.scheme}{self.bucket_field.upper()}/KEY"
 
-    def faults(self, folder: Folder) -> Iterator[tuple[str, str]]:
+    def problems(self, folder: Folder) -> Iterator[tuple[str, str]]:
         """Yield the name and the error message of each invalid field."""
         endpoint = self.endpoint_field
         bucket = self.bucket_field
@@ -98,7 +98,7 @@ class Layout:
 
     def address_problems(self, member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         """Yield each field of the member that is wrong, and what it must be."""
-        yield from self.faults(self._folder(member))
+        yield from self.problems(self._folder(member))
         if member.get("checksums") and self.locate_file("any", member["checksums"]) is None:
             yield (
                 "checksums",
@@ -108,8 +108,8 @@ class Layout:
     def locate_file(self, endpoint: str, url: str) -> tuple[Folder, str] | None:
         """Split a `file_address` into folder and file name; return None if it is invalid."""
         bucket, _, key = url.removeprefix(self.scheme).partition("/")
-        faults = self.faults(Folder(endpoint, bucket, key))
-        if not (url.startswith(self.scheme) and key) or any(faults):
+        problems = self.problems(Folder(endpoint, bucket, key))
+        if not (url.startswith(self.scheme) and key) or any(problems):
             return None
         prefix, _, name = key.rpartition("/")
         return Folder(endpoint, bucket, prefix), name

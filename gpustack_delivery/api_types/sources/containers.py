@@ -51,19 +51,22 @@ class _Containers(Layout):
     bucket_characters = "3 to 63 lowercase letters, digits and single '-'"
     scheme = "az://"
 
-    def faults(self, folder: Folder) -> Iterator[tuple[str, str]]:
-        faults = dict(super().faults(folder))
-        yield from faults.items()
-        if "prefix" not in faults and _SIGNATURE.search(folder.prefix):
+    def problems(self, folder: Folder) -> Iterator[tuple[str, str]]:
+        problems = dict(super().problems(folder))
+        yield from problems.items()
+        if "prefix" not in problems and _SIGNATURE.search(folder.prefix):
             yield "prefix", f"must not hold a SAS: put that into a Secret, under the key {SAS_KEY}"
 
     def address_problems(self, member: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-        for field, fault in super().address_problems(member):
+        for field, problem in super().address_problems(member):
             pasted = read_url(member[field]) if field == "checksums" else None
             if pasted and pasted[1].prefix:
-                yield field, f"{fault}; perhaps {self.scheme}{pasted[1].bucket}/{pasted[1].prefix}"
+                yield (
+                    field,
+                    f"{problem}; perhaps {self.scheme}{pasted[1].bucket}/{pasted[1].prefix}",
+                )
             else:
-                yield field, fault
+                yield field, problem
 
 
 LAYOUT: Final = _Containers()

@@ -64,7 +64,7 @@ def plan(
     if requirement is None:
         return step
     status = artifact.status
-    if not is_met(requirement, status) and (status.is_resolved or requirement.fault):
+    if not is_met(requirement, status) and (status.is_resolved or requirement.problem):
         return Step(ResolutionAction.CONCLUDE, _refusal(artifact, requirement))
     early = new_settings and step.action is ResolutionAction.WAIT and is_met(requirement, status)
     if early and unseen(requirement, status):
@@ -128,7 +128,7 @@ def _delay(
         return None
     if refusal.reason is ResolutionReason.SOURCE_UNAVAILABLE:
         return retry_delay(refusal)
-    if requirement is not None and requirement.fault:
+    if requirement is not None and requirement.problem:
         return REFUSED_SECONDS
     if refusal.reason is ResolutionReason.NOT_SIGNED and not refusal.from_source:
         return 0.0
@@ -138,10 +138,10 @@ def _delay(
 def _refusal(artifact: ModelArtifact, requirement: SignatureRequirement) -> StepFailure:
     signers = _signers(artifact.status)
     message = "this namespace takes only signed models, and "
-    if requirement.fault:
+    if requirement.problem:
         message = (
             "nothing resolves until an administrator corrects the Setting "
-            f"{SIGNATURE_POLICY.name}, which {requirement.fault}"
+            f"{SIGNATURE_POLICY.name}, which {requirement.problem}"
         )
     elif not isinstance(artifact.spec.source, RemoteSource):
         message += "a claim or an image cannot be checked: use a hub, a bucket or a registry"

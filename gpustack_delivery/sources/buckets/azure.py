@@ -90,7 +90,7 @@ class AzureFolder(BucketFolder):
         return (*super().scope(path, stored), self.folder.key(path))
 
     def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> SourceError:
-        """Return the fault for an unsuccessful response about `what`."""
+        """Return the error for an unsuccessful response about `what`."""
         code = s3_error_code(response)
         if code in _BLOB_STATES:
             return invalid(f"{what} {_BLOB_STATES[code]}")
@@ -105,11 +105,11 @@ class AzureFolder(BucketFolder):
         if code:
             shown = f" {code} for {'List Blobs' if listing else 'Get Blob'}{_ADVICE.get(code, '')}"
         why = f"{Cause.UNREADABLE} {self._how}"
-        fault = refusal_of(
+        error = refusal_of(
             response, ServerKind.CONTAINER, shown, why=why, cause=Cause.UNREADABLE, what=what
         )
         # The other lines are a request's ID and time, which would change a condition at each check.
-        return with_reason(fault, read_xml(response).findtext("Message", "").partition("\n")[0])
+        return with_reason(error, read_xml(response).findtext("Message", "").partition("\n")[0])
 
     def _page_url(self, prefix: str, marker: str) -> str:
         query = {**_LISTING, "prefix": prefix, "marker": marker}

@@ -82,8 +82,8 @@ class Buckets(SourceClient):
         """
         folder = Folder.of_repository(repository)
         # Check this again, because the validating webhook may have been removed.
-        for field, fault in self._layout.faults(folder):
-            raise invalid(f"the {field} {fault}")
+        for field, problem in self._layout.problems(folder):
+            raise invalid(f"the {field} {problem}")
         endpoint = named_endpoint(self._kind, self._endpoints, folder.endpoint)
         return _CLIENTS[self._kind](self._http, endpoint, folder, token)
 
@@ -113,10 +113,10 @@ class Buckets(SourceClient):
         url = _checksum_url(commit)
         try:
             name, content = self._checksum_file(repository, url, token)
-        except SourceError as fault:
+        except SourceError as error:
             # A tenant may be able to make the checksum file's bucket fail, so check that the model
             # itself is still readable.
-            if url and fault.reason not in _CONCLUSIVE_REASONS:
+            if url and error.reason not in _CONCLUSIVE_REASONS:
                 _prove_largest(bucket, selection)
             raise
         digests = read_checksums(name, content, selection.patterns)
@@ -167,11 +167,11 @@ class Buckets(SourceClient):
         def read(entry: ManifestEntry) -> None:
             try:
                 bucket.prove(entry)
-            except SourceError as fault:
+            except SourceError as error:
                 # For objects from `list_present`, which have no digest, only access matters. An
                 # archived or compressed one must not end the check, since a later one may be
                 # denied.
-                if entry.digest or fault.reason is not ResolutionReason.INVALID_MANIFEST:
+                if entry.digest or error.reason is not ResolutionReason.INVALID_MANIFEST:
                     raise
 
         for_each(read, [entry for entry in files if entry.size_bytes])
@@ -241,15 +241,15 @@ class Buckets(SourceClient):
         try:
             bucket, name = self._beside(repository, url, token)
             return _named_checksum_file(bucket, name, url)
-        except SourceError as fault:
-            odd = fault.answered or fault.cause is Cause.BROKEN
-            if not odd or fault.reason in _CONCLUSIVE_REASONS or fault.cause is Cause.RATE_LIMIT:
+        except SourceError as error:
+            odd = error.answered or error.cause is Cause.BROKEN
+            if not odd or error.reason in _CONCLUSIVE_REASONS or error.cause is Cause.RATE_LIMIT:
                 raise
             # An outage never revokes an artifact, so whoever controls the checksum file must not be
             # able to fake one. A real outage also fails this request to the model's bucket. If that
             # bucket answers, the checksum file counts as invalid.
             self.open(repository, token).first_paths(1)
-            raise invalid(f"the checksum file {url!a:.200} cannot be used: {fault}") from None
+            raise invalid(f"the checksum file {url!a:.200} cannot be used: {error}") from None
 
 
 def _checksum_url(commit: str) -> str:

@@ -236,7 +236,7 @@ class BucketFolder(ABC):
 
     @abstractmethod
     def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> SourceError:
-        """Return the fault for an unsuccessful response about `what`: an object, or a listing."""
+        """Return the error for an unsuccessful response about `what`: an object, or a listing."""
 
     @abstractmethod
     def _page_url(self, prefix: str, marker: str) -> str:

@@ -135,11 +135,11 @@ class S3Folder(BucketFolder):
             yield key, StoredObject(int(size), etag)
 
     def refusal(self, response: HttpResponse, what: str, *, listing: bool = False) -> SourceError:
-        """Return the fault for an unsuccessful response about `what`."""
+        """Return the error for an unsuccessful response about `what`."""
         if response.status == 400 and b"must be made to API port" in response.body:  # MinIO
             return unavailable("the endpoint has the port of the server's console; use its S3 port")
-        fault = self._meaning(response, what, "s3:ListBucket" if listing else "s3:GetObject")
-        return with_reason(fault, read_xml(response).findtext("{*}Message"))
+        error = self._meaning(response, what, "s3:ListBucket" if listing else "s3:GetObject")
+        return with_reason(error, read_xml(response).findtext("{*}Message"))
 
     def _meaning(self, response: HttpResponse, what: str, action: str) -> SourceError:
         code = s3_error_code(response)

@@ -72,8 +72,8 @@ def judge(check: Callable[[], Judgement]) -> Judgement:
     """Run a check. A missing file counts as damage, and any other I/O error as unknown."""
     try:
         return check()
-    except HostError as fault:
-        return Judgement(State.UNKNOWN, str(fault), errno_of(fault))
+    except HostError as error:
+        return Judgement(State.UNKNOWN, str(error), errno_of(error))
     except OSError as error:
         if is_absent(error):
             return Judgement.of_damage("a file or directory is missing")

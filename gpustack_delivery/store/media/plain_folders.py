@@ -371,9 +371,9 @@ def _make_durably(path: Path, disk: Disk) -> None:
         folder.mkdir(exist_ok=True)
         try:
             disk.sync_directory(folder.parent)
-        except HostError as fault:
+        except HostError as error:
             # A user may be allowed to write to a folder but not to open it, as in a drop box.
-            if not isinstance(fault.__cause__, PermissionError):
+            if not isinstance(error.__cause__, PermissionError):
                 raise
 
 

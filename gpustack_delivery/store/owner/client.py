@@ -77,8 +77,8 @@ class OwnerClient:
         try:
             if earlier_imports(self.root):
                 self.ask(AdoptImports())
-        except (ConfigurationError, HostError) as fault:
-            _log.warning("the imports of an earlier release are not published: %s", fault)
+        except (ConfigurationError, HostError) as error:
+            _log.warning("the imports of an earlier release are not published: %s", error)
 
     def _handle_here(self, request: Request) -> Reply:
         pins = self._read_pins()  # before locking, because the API server may be slow

@@ -14,7 +14,7 @@ from gpustack_delivery.decisions.node.room import Holders, Room, Shortage
 from gpustack_delivery.errors import KubeError
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.ports import FilesystemUsage
-from gpustack_delivery.store.files import disk_fault
+from gpustack_delivery.store.files import disk_error
 from gpustack_delivery.store.layout import hex_of
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NodeHarness
@@ -195,7 +195,7 @@ def test_room_that_cannot_be_used_does_not_end_the_backoff(
     disk.add("new", 500)
 
     def exceed(*_: object) -> None:
-        raise disk_fault(OSError(errno.EDQUOT, "quota"))
+        raise disk_error(OSError(errno.EDQUOT, "quota"))
 
     if obstacle == "quota":
         monkeypatch.setattr("gpustack_delivery.store.ingest.Ingest.seal", lambda *_, **__: exceed())
@@ -214,7 +214,7 @@ def test_an_unremovable_model_on_a_full_disk_floods_neither_the_hub_nor_the_log(
     disk: TightDisk, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def fill(*_: object) -> None:
-        raise disk_fault(OSError(errno.ENOSPC, "full"))
+        raise disk_error(OSError(errno.ENOSPC, "full"))
 
     disk.leave_unused(old=500)
     disk.add("new", 100)

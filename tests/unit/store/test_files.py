@@ -19,7 +19,7 @@ from pyfakefs.helpers import set_uid
 from gpustack_delivery.errors import FailureReason, HostError
 from gpustack_delivery.store.files import (
     delete_tree,
-    disk_fault,
+    disk_error,
     read_record,
     try_delete_tree,
     write_record,
@@ -44,7 +44,7 @@ def test_a_full_disk_leaves_the_previous_record_and_nothing_else(
     WRITERS[writer](path, {"a": "old"})
     with pytest.raises(HostError) as caught:
         WRITERS[writer](path, {"a": "new" * 100})
-    assert disk_fault(caught.value).reason is FailureReason.INSUFFICIENT_CAPACITY
+    assert disk_error(caught.value).reason is FailureReason.INSUFFICIENT_CAPACITY
     assert read_record(path) == {"a": "old"}
     assert list(path.parent.iterdir()) == [path]
 

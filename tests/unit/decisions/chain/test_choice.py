@@ -324,7 +324,7 @@ def test_a_root_keeps_the_shares_that_it_has_nearly_read(read_ahead_mib, shared)
     assert bool(state.sharing.helpers) == shared
 
 
-@pytest.mark.parametrize(("trial_bytes", "replaced"), [(11, False), (30, True)])
+@pytest.mark.parametrize(("probe_bytes", "replaced"), [(11, False), (30, True)])
 def test_a_root_is_not_blamed_for_helpers_that_have_just_begun(probe_bytes, replaced):
     """A node that doubles its speed by trying the origin does not always replace the chain's root.
 
