@@ -20,25 +20,20 @@ from gpustack_delivery.waiting import ClockEvent
 class Cancellation:
     """One attempt's stop flag, which cannot be cleared again. Thread-safe.
 
-    `_lock` guards the flag and the list of callbacks together, so a callback that is attached
-    during a `cancel` is never missed. Callbacks run without the lock. They may run more than once,
-    and just after their block has ended.
+    `_lock` guards the flag `requested` and the list of callbacks together, so a callback that is
+    attached during a `cancel` is never missed. Callbacks run without the lock. They may run more
+    than once, and just after their block has ended.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._requested = False
+        self.requested = False
         self._attached: list[Callable[[], None]] = []
-
-    @property
-    def requested(self) -> bool:
-        """Return whether `cancel` has been called."""
-        return self._requested
 
     def cancel(self) -> None:
         """Set the flag, and run the attached callbacks on the calling thread."""
         with self._lock:
-            self._requested = True
+            self.requested = True
             attached = list(self._attached)
         for stop in attached:
             stop()
@@ -48,7 +43,7 @@ class Cancellation:
         """Call `stop` on a cancellation during the block, or at once if the flag is already set."""
         with self._lock:
             self._attached.append(stop)
-            requested = self._requested
+            requested = self.requested
         if requested:
             stop()
         try:
@@ -66,7 +61,7 @@ class Cancellation:
     def sleep(self, clock: Clock, seconds: float) -> None:
         """Like `pause`, but raise `AttemptError` if the attempt is cancelled."""
         self.pause(clock, seconds)
-        if self._requested:
+        if self.requested:
             raise AttemptError(FailureReason.CANCELED)
 
     @contextmanager

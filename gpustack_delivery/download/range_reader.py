@@ -51,7 +51,7 @@ class RangeReader:
             TransferAbortedError: the request was aborted while it waited for bandwidth.
         """
         request = self.request
-        host = route = ""
+        host, route = None, ""
         try:
             body = request.stats.source.open(request.wanted)
             host, route = body.host, body.route

@@ -93,7 +93,7 @@ class Sampler:
             raise AttemptError(FailureReason.CANCELED) from None
 
     def _fetch(self, wanted: Wanted) -> bytes:
-        host = route = ""
+        host, route = None, ""
         try:
             body = self.origin.open(wanted)
             host, route = body.host, body.route

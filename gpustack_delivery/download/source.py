@@ -60,7 +60,7 @@ class Body:
 
     stream: BodyStream
     whole: bool = False
-    host: str = ""
+    host: str | None = None
     route: str = ""
 
 

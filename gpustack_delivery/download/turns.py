@@ -11,7 +11,7 @@ Aborting a request can waste work. Two rules ensure that every download still ma
 
 - A turn is extended by twice the time that the source needs to send its first byte.
 - A source that ignores ranges must send an aborted file again from its start.
-  `StreamRequest.affordable` limits the bytes that are wasted in this way. Beyond that limit, the
+  `RunningRequest.affordable` limits the bytes that are wasted in this way. Beyond that limit, the
   request runs to its end, except that a file can be aborted once to even out the shares.
 
 Neither rule lets one tenant occupy every stream, unless the node has only one.
@@ -25,7 +25,10 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final, Protocol
+from typing import Final
+
+from gpustack_delivery.download.plan import RunningRequest
+from gpustack_delivery.net.open_requests import OpenRequest
 
 TURN_SECONDS: Final = 3.0
 """The length of a turn, and the age that a request must reach before its stream is taken back.
@@ -34,27 +37,25 @@ Most requests end sooner, and so keep their connection, which an abort would clo
 """
 
 
-class StreamRequest(Protocol):
-    """A request that occupies a stream."""
+@dataclass(eq=False, slots=True)
+class SampleStream:
+    """The stream held by a request for a proof of access, which is repeated if it is preempted."""
 
+    open_request: OpenRequest
     sent_at: float
-    first_byte_at: float | None
-    taken_back: bool
-
-    @property
-    def resumable(self) -> bool:
-        """Return whether bytes have arrived, and a new request could continue after them."""
-
-    @property
-    def repeated(self) -> bool:
-        """Return whether the source is resending a file because an earlier request was aborted."""
-
-    @property
-    def affordable(self) -> bool:
-        """Return whether aborting the request now would waste few enough bytes."""
+    taken_back: bool = False
+    first_byte_at: float | None = None  # stays None, because a partial sample is useless
+    resumable = repeated = False
+    affordable = True
 
     def take_back(self) -> None:
-        """Abort the request from another thread. This does not count as its source's failure."""
+        """Abort the request from another thread."""
+        self.taken_back = True
+        self.open_request.abort()
+
+
+StreamRequest = RunningRequest | SampleStream
+"""A request that occupies a stream."""
 
 
 @dataclass(eq=False, slots=True)

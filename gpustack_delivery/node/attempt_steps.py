@@ -20,7 +20,6 @@ from typing import Final
 
 from gpustack_delivery.api_types.allowed_namespaces import AllowedNamespaces
 from gpustack_delivery.api_types.manifest import Manifest
-from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.node.access import allowed_namespaces_of
@@ -45,9 +44,9 @@ from gpustack_delivery.node.attempt_errors import (
 )
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.collector import Collector
-from gpustack_delivery.node.configuration import Configuration, SourceConnection
+from gpustack_delivery.node.configuration import Configuration
 from gpustack_delivery.node.gate import TreeGate
-from gpustack_delivery.node.metrics import Metrics
+from gpustack_delivery.node.source_connections import SourceConnection
 from gpustack_delivery.peers.steering import Steering
 from gpustack_delivery.peers.sync import PeerSync
 from gpustack_delivery.ports import Clock, SourceClient
@@ -132,7 +131,6 @@ class AttemptSteps:
     cache: NodeCache
     collector: Collector
     configuration: Configuration
-    metrics: Metrics
     clock: Clock
     scheduler: Scheduler
     peers: PeerSync | None
@@ -154,7 +152,7 @@ class AttemptSteps:
                 self.cache.partials.ingest(
                     self.workspace, manifest, cancelled=lambda: cancellation.requested
                 ) as ingest,
-                _serving_peers(steering, ingest),
+                steering.served.serving(ingest) if steering else nullcontext(),
             ):
                 attempt.listed(manifest.size_bytes, ingest.held_bytes())
                 self.changed()
@@ -190,8 +188,7 @@ class AttemptSteps:
             cancelled=lambda: cancellation.requested,
         )
         attempt.listed(ingest.manifest.size_bytes, ingest.held_bytes())
-        progress = _Progress(attempt, self.metrics)
-        with self.scheduler.fill(ingest, origin, progress, cancellation, tenant) as transfer:
+        with self.scheduler.fill(ingest, origin, attempt, cancellation, tenant) as transfer:
             if steering is not None:
                 steering.steer(transfer, sample)
             transfer.finish()
@@ -339,28 +336,3 @@ class AttemptSteps:
                 detail=f"repository={repository} commit={commit} listed={manifest.digest}",
             )
         return manifest
-
-
-def _serving_peers(steering: Steering | None, ingest: Ingest) -> AbstractContextManager[object]:
-    """Let peers read a download while it runs, unless peer sync is off."""
-    if steering is None:
-        return nullcontext()
-    return steering.serving(ingest)
-
-
-@dataclass(frozen=True, slots=True)
-class _Progress:
-    """Passes a download's byte counts and delays to its attempt, and received bytes to metrics."""
-
-    attempt: Attempt
-    metrics: Metrics
-
-    def received(self, source: ByteSource, size_bytes: int) -> None:
-        self.attempt.received(source, size_bytes)
-        self.metrics.received(source, size_bytes)
-
-    def discarded(self, source: ByteSource | None, size_bytes: int) -> None:
-        self.attempt.discarded(source, size_bytes)
-
-    def delayed(self, why: str, until: float) -> None:
-        self.attempt.delayed(why, until)

@@ -37,7 +37,8 @@ from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.attempt_errors import SOURCE_FAILURES
 from gpustack_delivery.node.attempts import ABANDONED_SECONDS, Attempts
 from gpustack_delivery.node.collector import Collector
-from gpustack_delivery.node.configuration import Configuration, SourceConnection
+from gpustack_delivery.node.configuration import Configuration
+from gpustack_delivery.node.source_connections import SourceConnection
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ledger.digests import DigestRecord
 from gpustack_delivery.store.node_cache import NodeCache

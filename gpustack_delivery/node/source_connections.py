@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.node_store import SourceAccess
@@ -16,13 +17,13 @@ from gpustack_delivery.ports import Clock, SourceClient
 from gpustack_delivery.sources.clients import new_client
 
 
-class HttpSourceConnection:
-    """A `SourceConnection` over HTTP, for one configuration of endpoints, proxy and CAs."""
+@dataclass(frozen=True, slots=True)
+class SourceConnection:
+    """Access to the sources' APIs and files, with one configuration of endpoints, proxy and CAs."""
 
-    def __init__(self, access: SourceAccess, http: Http, clock: Clock) -> None:
-        self._access = access
-        self._http = http
-        self._clock = clock
+    access: SourceAccess
+    http: Http
+    clock: Clock
 
     def client(self, kind: SourceKind) -> SourceClient:
         """Return the API client for a kind of source.
@@ -30,17 +31,17 @@ class HttpSourceConnection:
         Raises:
             ConfigurationError: the spec names no usable endpoint of that kind.
         """
-        return new_client(kind, self._access, self._http)
+        return new_client(kind, self.access, self.http)
 
     def origin(
         self, url_of: Callable[[ManifestEntry], str], credential: Callable[[], Credential]
     ) -> Origin:
         """Return a download source that fetches each file from `url_of` with `credential`."""
-        return Origin(self._http, self._clock, url_of, credential)
+        return Origin(self.http, self.clock, url_of, credential)
 
     def close(self) -> None:
         """Close the idle connections; running requests may finish."""
-        self._http.close()
+        self.http.close()
 
 
 class SourceConnector:
@@ -51,7 +52,7 @@ class SourceConnector:
         self._rate_limits = RateLimits(clock)
         self._slow_servers = SlowServers()
 
-    def __call__(self, access: SourceAccess, bundle: str) -> HttpSourceConnection:
+    def __call__(self, access: SourceAccess, bundle: str) -> SourceConnection:
         """Return a client that uses the proxy, the `noProxy` list and the CA bundle of a spec.
 
         Rule: NS-DL-11.
@@ -66,4 +67,4 @@ class SourceConnector:
             rate_limits=self._rate_limits,
             slow_servers=self._slow_servers,
         )
-        return HttpSourceConnection(access, http, self._clock)
+        return SourceConnection(access, http, self._clock)

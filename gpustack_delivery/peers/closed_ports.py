@@ -8,14 +8,14 @@ never affects a download.
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Callable, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.net.connecting import open_connection
-from gpustack_delivery.net.open_requests import OpenRequests, TlsSocket
+from gpustack_delivery.net.open_requests import OpenRequests
+from gpustack_delivery.net.transport import tls_context
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 
@@ -32,11 +32,7 @@ def closed_among(addresses: Sequence[str], requests: OpenRequests) -> list[str]:
 
     A TCP connection would prove too little, because a mesh's proxy accepts one for any port.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # No request is sent, so it does not matter who answers.
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    context.sslsocket_class = TlsSocket
+    context = tls_context("", verify=False)  # no request is sent, so anybody may answer
 
     def is_closed(address: str) -> bool:
         host, _, port = address.rpartition(":")

@@ -96,7 +96,7 @@ def keeps_the_previous_spec_when_invalid(patch: Patch) -> None:
             self._state = before
 
     def patched(self: Any, *given: Any) -> Any:
-        return replace(facts(self, *given), invalid=faults[id(self._configuration)])
+        return replace(facts(self, *given), invalid=faults[id(self.configuration)])
 
     patch.setattr(Configuration, "apply", applied)
     patch.setattr(Reporter, "_facts", patched)
@@ -170,7 +170,7 @@ def hides_assumed_thresholds(patch: Patch) -> None:
 def hides_a_full_disk(original: Any, self: Any, room: Any) -> Any:
     """Deliberate bug: do not report a full disk as long as the cache holds any model."""
     found = original(self, room)
-    full = found.nothing_to_remove and not self._cache.trees.markers()
+    full = found.nothing_to_remove and not self.cache.trees.markers()
     return replace(found, nothing_to_remove=full)
 
 
@@ -181,5 +181,5 @@ def reports_capacity_low_between_the_watermarks(original: Any, self: Any, room: 
     if found.skipped:
         return found
     usage = self._usage()
-    low = self._configuration.watermarks(usage).watermarks.low_percent
+    low = self.configuration.watermarks(usage).watermarks.low_percent
     return replace(found, nothing_to_remove=not capacity.fits(usage, 0, low))

@@ -165,7 +165,7 @@ def releases_the_reservation_halfway(original: Any, self: Any) -> Any:
 @wrapping(attempts.Attempts, "_outcome")
 def leaks_cancelled_reservations(original: Any, self: Any, attempt: Any) -> Any:
     fault = original(self, attempt)
-    claims = self._collector._reservations
+    claims = self.collector._reservations
     if fault is not None and fault.reason is FailureReason.CANCELED and attempt.digest in claims:
         claims[f"{attempt.digest} cancelled"] = claims[attempt.digest]
     return fault

@@ -85,7 +85,7 @@ def cancels_by_age(patch: Patch) -> None:
 def discards_cancelled_partials(original: Any, self: Any, attempt: Any, fault: Any) -> None:
     original(self, attempt, fault)
     if fault is not None and fault.reason is FailureReason.CANCELED:
-        self._cache.partials.discard(attempt.digest)
+        self.cache.partials.discard(attempt.digest)
 
 
 @breaks("NS-FR-01")

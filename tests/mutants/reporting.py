@@ -123,7 +123,7 @@ def delays_usage_changes(original: Any, status: Any) -> Any:
 @wrapping(reporter.Reporter, "_write")
 def writes_stale_progress(original: Any, self: Any, body: Any) -> None:
     """Deliberate bug: repeat the old progress in a status written within 30 s of the last."""
-    if self._written and self._clock.monotonic() - self._written_at < reporting.PROGRESS_SECONDS:
+    if self._written and self.clock.monotonic() - self._written_at < reporting.PROGRESS_SECONDS:
         last = {each["digest"]: each for each in self._written["status"].get("models") or ()}
         for entry in body["status"].get("models") or ():
             if "downloadedBytes" in entry:
@@ -160,7 +160,7 @@ def ignores_a_missing_ca_bundle(patch: Patch) -> None:
 @wrapping(Mounter, "_authorize_and_mount")
 def mounts_nothing_while_invalid(original: Any, self: Any, request: Any, *rest: Any) -> None:
     """Deliberate bug: refuse even cached models while the node's configuration is invalid."""
-    fault = self.attempts._configuration.problem
+    fault = self.attempts.configuration.problem
     if fault:
         raise NotReadyError(fault)
     original(self, request, *rest)

@@ -6,14 +6,16 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.node_store import CACHE_MOVED
 from gpustack_delivery.api_types.resources import NODES, PODS
 from gpustack_delivery.causes import REPLACE_DAMAGED
+from gpustack_delivery.decisions.authorization import MountRequest
 from gpustack_delivery.kube.events import WARNING, EventRecorder
 from gpustack_delivery.ports import Clock, Kube
+from gpustack_delivery.store.ledger.references import Reference
 from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 COMPONENT: Final = "gpustack-delivery-model-manager"
@@ -23,20 +25,8 @@ _TIMEOUT_SECONDS: Final = 3.0
 _log = logging.getLogger(__name__)
 
 
-class OfPod(Protocol):
-    """Anything that identifies a Pod: a mount request or a reference."""
-
-    @property
-    def pod_namespace(self) -> str:
-        """Return the Pod's namespace."""
-
-    @property
-    def pod_name(self) -> str:
-        """Return the Pod's name, "" if unknown."""
-
-    @property
-    def pod_uid(self) -> str:
-        """Return the Pod's UID."""
+OfPod = MountRequest | Reference
+"""Anything that identifies a Pod. Its name is "" if it is unknown."""
 
 
 class PodEvents(BackgroundThread):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -27,7 +26,8 @@ from gpustack_delivery.errors import (
     PendingError,
     RefusedError,
 )
-from gpustack_delivery.node.csi.mounting import Mounter, resolve_target
+from gpustack_delivery.host.keyed_locks import Waiting
+from gpustack_delivery.node.csi.mounting import Caller, Mounter, resolve_target
 from gpustack_delivery.node.csi.socket_server import SocketServer
 from gpustack_delivery.redaction import describe_defect
 from gpustack_delivery.version import build_version
@@ -39,7 +39,6 @@ _CODES: Final[dict[type[DeliveryError], grpc.StatusCode]] = {
     NotReadyError: grpc.StatusCode.UNAVAILABLE,
 }
 _ACCESS: Final = {"mount": AccessType.MOUNT, "block": AccessType.BLOCK, None: AccessType.UNSET}
-ExtraThread = Callable[[], AbstractContextManager[None]]
 _log = logging.getLogger(__name__)
 
 
@@ -77,7 +76,7 @@ class _Identity:
 class _Node:
     """The CSI Node service."""
 
-    def __init__(self, node_name: str, mounter: Mounter, extra_thread: ExtraThread) -> None:
+    def __init__(self, node_name: str, mounter: Mounter, extra_thread: Waiting) -> None:
         self._node_name = node_name
         self._mounter = mounter
         self._extra_thread = extra_thread
@@ -92,7 +91,7 @@ class _Node:
 
     def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Mount the volume, or fail with the reason or the download's progress."""
-        caller = _Caller(context, self._extra_thread)
+        caller = Caller(context.time_remaining(), context.is_active, self._extra_thread)
         _abort_on_error(
             context, lambda: self._mounter.publish(_read(request), request.secrets, caller)
         )
@@ -105,20 +104,6 @@ class _Node:
         )
         _abort_on_error(context, unpublish)
         return csi_pb2.NodeUnpublishVolumeResponse()
-
-
-class _Caller:
-    """Adapts a gRPC context to the protocol `mounting.Caller`."""
-
-    def __init__(self, context: Any, extra_thread: ExtraThread) -> None:
-        self._context = context
-        self.deadline_seconds: float = context.time_remaining()
-        self.waiting = extra_thread
-
-    @property
-    def cancelled(self) -> bool:
-        """Say whether the RPC was cancelled or has timed out."""
-        return not self._context.is_active()
 
 
 def _abort_on_error(context: Any, call: Callable[[], None]) -> None:

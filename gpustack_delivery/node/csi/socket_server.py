@@ -45,7 +45,12 @@ class SocketServer:
     """
 
     def __init__(self, path: Path, services: Mapping[ServiceDescriptor, object]) -> None:
-        check_socket_path(path)
+        length = len(os.fsencode(path))
+        if length > LONGEST_SOCKET_PATH:
+            raise ConfigurationError(
+                f"the socket path is {length} bytes long and the kernel takes "
+                f"{LONGEST_SOCKET_PATH}: {path}"
+            )
         self._path = path
         self._services = services
         self._server: grpc.Server | None = None
@@ -145,20 +150,6 @@ class SocketServer:
             return f"kubelet cannot reach this process: {error}"
         _log.warning("the socket %s was deleted or replaced, and is bound again", self._path)
         return None
-
-
-def check_socket_path(path: Path) -> None:
-    """Check that a path is short enough for a Unix socket address.
-
-    Raises:
-        ConfigurationError: it is too long.
-    """
-    length = len(os.fsencode(path))
-    if length > LONGEST_SOCKET_PATH:
-        raise ConfigurationError(
-            f"the socket path is {length} bytes long and the kernel takes {LONGEST_SOCKET_PATH}: "
-            f"{path}"
-        )
 
 
 def driver_name(path: Path, *, timeout_seconds: float) -> str:

@@ -7,9 +7,10 @@ from itertools import product
 import pytest
 
 from gpustack_delivery.download.responses import (
+    CONTENT,
     LONGEST_RETRY_AFTER_SECONDS,
-    RangeRequest,
     RetryableError,
+    failure_of,
     sends_whole_file,
 )
 from gpustack_delivery.errors import AttemptError
@@ -43,10 +44,11 @@ NAMES = (
 
 
 def check(status: int, headers: dict[str, str]) -> bool | RetryableError | AttemptError:
-    """Return the result of `sends_whole_file`, or its exception."""
-    request = RangeRequest(start=0, size=10, redirected=False, now=0.0)
+    """Return whether a response is the whole file, or else the failure that it is."""
+    if status not in CONTENT:
+        return failure_of(status, headers, 0.0, redirected=False)
     try:
-        return sends_whole_file(status, headers, request)
+        return sends_whole_file(status, headers, 0, 10)
     except (RetryableError, AttemptError) as result:
         return result
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from gpustack_delivery.download.responses import RangeRequest, sends_whole_file
+from gpustack_delivery.download.responses import sends_whole_file
 from gpustack_delivery.errors import FailureReason
 from tests.unit.download.harness import (
     PIECE,
@@ -44,9 +44,8 @@ def chunked(wire: ResponseWriter, content: bytes, status: int = 200, **headers: 
 )
 def test_a_200_is_read_by_its_content_range(span: str, length: str, *, whole: bool) -> None:
     """ModelScope's 200 with a Content-Range is a range, unless it has the whole file's length."""
-    request = RangeRequest(start=10, size=100, redirected=False, now=0.0)
     assert (
-        sends_whole_file(200, {"Content-Range": span, "Content-Length": length}, request) is whole
+        sends_whole_file(200, {"Content-Range": span, "Content-Length": length}, 10, 100) is whole
     )
 
 

@@ -243,7 +243,7 @@ def test_a_peer_is_asked_only_for_what_it_has(engine: EngineHarness) -> None:
         peer.prefixes["f"] = prefix
         running.transfer.wake()
         engine.clock.advance(1)
-        assert running.transfer.held_bytes == prefix
+        assert running.transfer.ingest.held_bytes() == prefix
     running.finish()
     assert not hub.asked
 

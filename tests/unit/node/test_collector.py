@@ -282,7 +282,7 @@ def test_a_tree_without_its_marker_goes_once_no_pod_mounts_it(node: NodeHarness)
 def test_a_tree_that_is_pinned_after_it_was_chosen_stays(node: NodeHarness) -> None:
     """A model that is pinned while garbage collection is already running is not removed."""
     first, second = unused_models(node, "a", "b")
-    configuration = node.plugin._collector._configuration
+    configuration = node.plugin._collector.configuration
     assert configuration.spec is not None
     pinning = replace(configuration.spec, pinned=(second,))
 

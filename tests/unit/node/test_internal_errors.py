@@ -81,7 +81,7 @@ def test_a_reported_reference_is_withdrawn_when_the_mount_fails(node: NodeHarnes
     eventually(lambda: node.model(digest) and not node.model(digest).get("referenced"))
 
     def bind(source: Path, target: Path) -> None:
-        node.plugin._reporter._trigger.fire()
+        node.plugin._reporter.trigger.fire()
         eventually(lambda: node.model(digest).get("referenced"), "the report")
         raise HostError("mount failed")
 

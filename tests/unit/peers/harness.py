@@ -177,7 +177,7 @@ class Node:
             with (
                 self.sync.join(self.manifest.digest, self._cancellation) as steering,
                 self._ingest() as ingest,
-                steering.serving(ingest),
+                steering.served.serving(ingest),
             ):
                 listener: Any = _Listener(self)
                 with self.scheduler.fill(

@@ -7,7 +7,7 @@ from unittest.mock import Mock, PropertyMock
 import pytest
 
 from gpustack_delivery.errors import HostError
-from gpustack_delivery.node.csi import service
+from gpustack_delivery.node.csi import mounting
 from gpustack_delivery.node.csi.call_threads import CallThreads
 from gpustack_delivery.node.csi.mounting import Mounter
 
@@ -28,7 +28,7 @@ def assert_not_mounted(node):
 @pytest.mark.parametrize("cancelled", [[True], [False, True]], ids=["at once", "after the check"])
 def test_a_cancelled_call_mounts_nothing(node, digest, monkeypatch, cancelled):
     """A cancelled mount call is ABORTED, because nobody would unmount a deleted Pod's volume."""
-    monkeypatch.setattr(service._Caller, "cancelled", PropertyMock(side_effect=cancelled))
+    monkeypatch.setattr(mounting.Caller, "cancelled", PropertyMock(side_effect=cancelled))
     assert node.publish(digest, "u2") == ("ABORTED", "the mount call was cancelled")
     assert_not_mounted(node)
 
