@@ -12,10 +12,12 @@ from dataclasses import dataclass
 
 from gpustack_delivery.api_types.allowed_namespaces import AllowedNamespaces
 from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.node.access import may_have
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.configuration import Configuration
+from gpustack_delivery.store.node_cache import NodeCache
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +37,23 @@ class TreeGate:
         spec = self.configuration.spec
         trusts = spec is not None and spec.trust_expected_digest
         return may_have(grant, allowed, self._artifacts(), trusts_digests=trusts)
+
+    def untrusted(self, cache: NodeCache) -> Iterator[str]:
+        """Yield the digests that a namespace has mounted, but would be refused now.
+
+        Only the node can tell, because a tree's allowed namespaces are in no object.
+        """
+        mounted = {(one.pod_namespace, one.digest) for one in cache.references.all()}
+        for artifact in self._artifacts():
+            namespace, status = artifact.metadata.namespace, artifact.status
+            source, patterns = artifact.spec.source, artifact.spec.patterns
+            is_used = status.is_resolved and (namespace, status.digest) in mounted
+            if not (is_used and status.resolved and isinstance(source, RemoteSource)):
+                continue
+            grant = MountGrant(artifact.metadata.uid, source, patterns, status.resolved, namespace)
+            marker = cache.trees.marker(grant.digest)
+            if marker and not self.admits(grant, marker.allowed_namespaces):
+                yield grant.digest
 
     def _artifacts(self) -> Iterator[ModelArtifact]:
         yield from self.artifacts.items().values()  # copied only if the decision reads them

@@ -84,7 +84,8 @@ class Health:
             informers.artifacts.items(),
             informers.deployments.get,
             self._is_deleted,
-            informers.node_stores.items().values(),
+            self._is_empty,
+            {name: store for (_, name), store in informers.node_stores.items().items()},
             informers.plugins.items().values(),
         )
         for (namespace, _), needs in informers.running_pods.items().items():
@@ -98,6 +99,10 @@ class Health:
             return not self._informers.claims.get(name, namespace)
         watched = self._informers.secrets_in in {"", namespace}
         return watched and self._informers.secrets.get(name, namespace) is None
+
+    def _is_empty(self, name: str, namespace: str) -> bool:
+        secret = self._informers.secrets.get(name, namespace)
+        return secret is not None and secret.is_empty
 
     def _read(self) -> ClusterHealth:
         informers = self._informers

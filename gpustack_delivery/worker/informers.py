@@ -149,6 +149,11 @@ class SecretFacts:
         version = Metadata.from_wire(body).resource_version
         return cls(version, _CREDENTIAL_KEYS.intersection(filled), RoleSecret.from_wire(body))
 
+    @property
+    def is_empty(self) -> bool:
+        """Return whether the Secret holds nothing with which a node could log in."""
+        return not (self.keys or self.role)
+
 
 def lists_driver(csi_node: Mapping[str, Any]) -> bool:
     """Return whether a CSINode lists our driver."""
@@ -165,6 +170,7 @@ class _Parts(TypedDict, total=False):
     deletionTimestamp: Any
     ownerReferences: Any
     spec: _Parts
+    nodeName: str
     volumes: Any
     containers: list[_Parts] | None
     initContainers: list[_Parts] | None

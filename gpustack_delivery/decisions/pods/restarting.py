@@ -28,6 +28,8 @@ from gpustack_delivery.decisions.artifacts.connection_changes import (
     REFUSED_AFTER_CHANGE,
     failed_trial,
 )
+from gpustack_delivery.decisions.artifacts.fallback import is_fallback
+from gpustack_delivery.decisions.node.reporting import is_untrusted
 from gpustack_delivery.decisions.pods.claims import claim_name
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
 from gpustack_delivery.decisions.readiness import never_mounts, refusal
@@ -40,7 +42,9 @@ class Obstacle(StrEnum):
     ARTIFACT_REPLACED = "ArtifactReplaced"
     ARTIFACT_REVOKED = "ArtifactRevoked"
     SECRET_DELETED = "SecretDeleted"  # noqa: S105 - no password
+    SECRET_EMPTIED = "SecretEmptied"  # noqa: S105 - no password
     CLAIM_DELETED = "ClaimDeleted"
+    DIGEST_UNTRUSTED = "DigestUntrusted"
     NO_SOURCE = "NoSource"
     REVOCATION_DUE = "RevocationDue"
 
@@ -55,11 +59,12 @@ class Hindrance(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PodNeeds:
-    """A Pod's model volumes, the names of its claims, and that of its ModelDeployment or ""."""
+    """A Pod's node and model volumes, and the names of its claims and of its ModelDeployment."""
 
+    node: str
     volumes: tuple[VolumeAttributes, ...]
     claims: tuple[str, ...]
-    deployment: str
+    deployment: str | None
 
     @classmethod
     def of(cls, pod: Json) -> Self | None:
@@ -68,10 +73,10 @@ class PodNeeds:
         volumes = tuple(used_model_volumes(pod))
         claims = tuple(filter(None, map(claim_name, pod.get("spec", {}).get("volumes") or ())))
         owners = {one["kind"]: one["name"] for one in metadata.get("ownerReferences") or ()}
-        deployment = owners.get(MODEL_DEPLOYMENTS.kind, "")
+        deployment = owners.get(MODEL_DEPLOYMENTS.kind)
         if metadata.get("deletionTimestamp") or not (volumes or claims or deployment):
             return None
-        return cls(volumes, claims, deployment)
+        return cls(pod.get("spec", {}).get("nodeName", ""), volumes, claims, deployment)
 
 
 @dataclass(frozen=True)
@@ -80,20 +85,23 @@ class Restarts:
 
     Attributes:
         artifacts: by namespace and name.
+        stores: by the node's name.
         deployment: returns a ModelDeployment by name and namespace, or None.
         is_deleted: tells by kind, name and namespace whether an object is known to be deleted.
+        is_empty: tells by name and namespace whether a Secret is known to hold no credential.
     """
 
     artifacts: Mapping[tuple[str, str], ModelArtifact]
     deployment: Callable[[str, str], ModelDeployment | None]
     is_deleted: Callable[[Resource, str, str], bool]
-    stores: Collection[NodeModelStore]
+    is_empty: Callable[[str, str], bool]
+    stores: Mapping[str, NodeModelStore]
     plugins: Collection[PluginPod]
 
     def hindrances(self, namespace: str, needs: PodNeeds) -> Iterator[Hindrance]:
         """Yield what would keep a running Pod from being started again."""
         for volume in needs.volumes:
-            found = self._of_volume(namespace, volume)
+            found = self._of_volume(namespace, needs.node, volume)
             if found:
                 yield Hindrance(*found, volume)
         # A deleted claim stays while Pods use it, so its artifact is still resolved. But Kubernetes
@@ -124,11 +132,14 @@ class Restarts:
     @cached_property
     def _lacks_peers(self) -> bool:
         """Return whether there are several nodes, and they cannot download from each other."""
-        enabled = any(one.spec and one.spec.peer_sync_enabled is not False for one in self.stores)
+        specs = (one.spec for one in self.stores.values())
+        enabled = any(spec and spec.peer_sync_enabled is not False for spec in specs)
         served = any(pod.peer_port for pod in self.plugins)
         return len({pod.node for pod in self.plugins}) > 1 and not (enabled and served)
 
-    def _of_volume(self, namespace: str, volume: VolumeAttributes) -> tuple[Obstacle, str] | None:
+    def _of_volume(
+        self, namespace: str, node: str, volume: VolumeAttributes
+    ) -> tuple[Obstacle, str] | None:
         """Follow a mount: the plugin's authorization, kubelet's Secret, and then the delivery."""
         name = volume.artifact
         artifact = self.artifacts.get((namespace, name))
@@ -140,10 +151,18 @@ class Restarts:
             revoked = not (status.is_resolved or never_mounts(volume, artifact))
             return Obstacle.ARTIFACT_REVOKED if revoked else Obstacle.ARTIFACT_REPLACED, refused
         source = artifact.spec.source
-        # The artifact's own Secret exists, or the artifact would not be resolved.
-        is_own = isinstance(source, RemoteSource) and source.secret_name == volume.secret
-        if volume.secret and not is_own and self.is_deleted(SECRETS, volume.secret, namespace):
-            return Obstacle.SECRET_DELETED, f"the volume's Secret {volume.secret} does not exist"
+        own_secret = source.secret_name if isinstance(source, RemoteSource) else None
+        # The artifact's own Secret is in order, or the artifact would not be resolved.
+        if volume.secret and volume.secret != own_secret:
+            secret = f"the volume's Secret {volume.secret}"
+            if self.is_deleted(SECRETS, volume.secret, namespace):
+                return Obstacle.SECRET_DELETED, f"{secret} does not exist"
+            if own_secret and self.is_empty(volume.secret, namespace):
+                return Obstacle.SECRET_EMPTIED, f"{secret} has no credential for a download"
+        store = self.stores.get(node)
+        if is_fallback(status) and store and is_untrusted(store.status, status.digest):
+            why = f"{name} has only an expectedDigest, which no longer gives access to the copy"
+            return Obstacle.DIGEST_UNTRUSTED, why
         return self._of_delivery(name, status)
 
     def _of_delivery(self, name: str, status: ArtifactStatus) -> tuple[Obstacle, str] | None:
@@ -152,6 +171,7 @@ class Restarts:
             return Obstacle.NO_SOURCE, f"neither its source nor a node can deliver {name}"
         if failed_trial(status) == REFUSED_AFTER_CHANGE:
             return Obstacle.REVOCATION_DUE, f"the next revalidation will revoke {name}"
-        if is_degraded and status.nodes.ready == 1 and self._lacks_peers:
+        # Behind an air gap, an artifact is healthy although no source answers.
+        if (is_degraded or is_fallback(status)) and status.nodes.ready == 1 and self._lacks_peers:
             return Obstacle.NO_SOURCE, f"only one node has {name}, and peer sync is off"
         return None

@@ -9,8 +9,11 @@ import pytest
 from emulator.contracts import Json
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.decisions.pods.rendering import volume
+from gpustack_delivery.node.reporter import RESYNC_SECONDS
 from spec_tests.targets.loopback import free_port
 from tests.unit.cli.doctor.test_cluster import run_doctor
+from tests.unit.cli.doctor.test_restarts import unrestartable
+from tests.unit.cli.team import add_pod
 from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, FILES, Installation, installed
 
@@ -97,9 +100,54 @@ def test_a_hub_outage_gives_no_other_namespace_a_private_model(
     assert [installation.files(pod) for pod in pods] == [FILES, FILES]
     assert not run_doctor(installation.cluster, capsys)["Pods"]
     installation.set_settings({"model-store-trust-expected-digest": "false"})
+    installation.until(lambda: unrestartable(installation)["DigestUntrusted"] == 2, "both count")
+    assert run_doctor(installation.cluster, capsys)["Pods"].startswith(
+        "2 Pods would not survive an eviction or a reboot (team-b/node-a on node-a, "
+    )
+    installation.set_settings({"model-store-trust-expected-digest": "true"})
+    installation.until(lambda: not any(unrestartable(installation).values()), "none counts")
+
+
+def test_a_copy_that_arrived_for_a_namespace_stays_trusted_there(
+    installation: Installation,
+) -> None:
+    expect(installation, "team-a", MODEL_SCOPE)
+    installation.cluster.client.delete(API, "ModelArtifact", "own", namespace="team-a")
+    assert installation.mounted("second", "named", "team-a") == FILES
+    installation.clock.advance(RESYNC_SECONDS)
     installation.cluster.settle()
-    found = run_doctor(installation.cluster, capsys)["Pods"]
-    assert found.startswith("warning: 2 Pods may not start again (team-b/node-a, team-b/node-b)")
+    assert unrestartable(installation)["DigestUntrusted"] == 0
+
+
+def test_a_pod_counts_as_soon_as_the_artifact_that_proved_its_digest_is_deleted(
+    installation: Installation,
+) -> None:
+    create(installation, "Secret", "hub", "team-b", data=secret_data({"token": "hf_a"}))
+    own = installation.cluster.client.get(API, "ModelArtifact", "own", namespace="team-a")
+    create(installation, "ModelArtifact", "proof", "team-b", spec=own["spec"])
+    installation.resolved("proof", "team-b")
+    expect(installation, "team-b", MODEL_SCOPE)
+    assert installation.mounted("second", "named", "team-b") == FILES
+    installation.cluster.client.delete(API, "ModelArtifact", "proof", namespace="team-b")
+    deleted_at = installation.clock.now()
+    installation.until(lambda: unrestartable(installation)["DigestUntrusted"], "it counts", 0.01)
+    assert installation.clock.now() < deleted_at + RESYNC_SECONDS / 2
+
+
+def test_a_volume_whose_own_secret_is_emptied_counts(
+    installation: Installation, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A node asks the hub for the listing with the volume's token, even if peers have the files."""
+    create(installation, "Secret", "login", "team-a", data=secret_data({"token": "hf_a"}))
+    secret = {"name": "login"}
+    pod = add_pod(installation, "app", {"artifactName": "own"}, nodePublishSecretRef=secret)
+    assert installation.files(pod) == FILES
+    installation.cluster.settle()
+    assert not any(unrestartable(installation).values())
+    emptied = {"data": {"token": ""}}
+    installation.cluster.client.patch("v1", "Secret", "login", emptied, namespace="team-a")
+    installation.until(lambda: unrestartable(installation)["SecretEmptied"] == 1, "the Pod counts")
+    assert "Secret login has no credential" in run_doctor(installation.cluster, capsys)["Pods"]
 
 
 def test_a_private_model_stays_private_when_a_peer_copies_it_by_digest(

@@ -8,12 +8,11 @@ from dataclasses import replace
 from functools import cache, cached_property, partial
 from typing import Final
 
-from gpustack_delivery.api_types.allowed_namespaces import UNRECORDED
 from gpustack_delivery.api_types.artifact import DEGRADED, ArtifactStatus, ModelArtifact
 from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeployment
 from gpustack_delivery.api_types.node_store import ModelState
-from gpustack_delivery.api_types.resources import CLAIMS, Json, Resource
+from gpustack_delivery.api_types.resources import CLAIMS, SECRETS, Json, Resource
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
@@ -39,9 +38,8 @@ from gpustack_delivery.cli.doctor.pods.facts import (
 from gpustack_delivery.cli.doctor.statuses import LARGER_DISK
 from gpustack_delivery.cli.doctor.workloads import RESTART_OUTDATED
 from gpustack_delivery.cli.other_volumes import OtherVolumes
-from gpustack_delivery.decisions.authorization import MountGrant
 from gpustack_delivery.decisions.health import NO_PLUGIN, NODE_DOWN, is_stranded
-from gpustack_delivery.decisions.node.access import REFUSAL_REMEDY, may_have
+from gpustack_delivery.decisions.node.access import REFUSAL_REMEDY
 from gpustack_delivery.decisions.node.reporting import NEVER_FITS, is_stalled
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
 from gpustack_delivery.decisions.pods.restarting import Obstacle, PodNeeds, Restarts
@@ -55,6 +53,7 @@ from gpustack_delivery.decisions.readiness import is_outdated_refusal, never_mou
 from gpustack_delivery.errors import FailureReason, ForbiddenError
 from gpustack_delivery.kube.objects import event_time, get_or_none, last_event
 from gpustack_delivery.node.attempt_errors import SOURCE_FAILURES
+from gpustack_delivery.worker.informers import SecretFacts
 
 _KEEP_THEM: Final = "; keep the Pods until a new one has started, and postpone drains"
 _CANNOT_RESTART: Final = "would not survive an eviction or a reboot"
@@ -90,10 +89,11 @@ class Judge:
 
     @cached_property
     def _restarts(self) -> Restarts:
-        objects, stores = self._objects, self._objects.stores.values()
+        objects = self._objects
         deployment = cache(partial(_deployment, objects))
         gone = cache(partial(_is_deleted, objects))
-        return Restarts(objects.artifacts, deployment, gone, stores, objects.plugins)
+        empty = cache(partial(_is_empty, objects))
+        return Restarts(objects.artifacts, deployment, gone, empty, objects.stores, objects.plugins)
 
     def diagnose(self, pod: Json) -> list[Diagnosis]:
         """Return what is wrong with a Pod, or why a Pod that uses a model is not running yet."""
@@ -201,29 +201,20 @@ class Judge:
         for cause, why, volume in self._restarts.hindrances(pod["metadata"]["namespace"], needs):
             if volume is None:
                 remedy = "it goes with its last Pod, so copy the model to a new claim and artifact"
-            elif cause is Obstacle.SECRET_DELETED:
-                remedy = "create it again"
+            elif cause in {Obstacle.SECRET_DELETED, Obstacle.SECRET_EMPTIED}:
+                remedy = "restore it"
+            elif cause is Obstacle.DIGEST_UNTRUSTED:
+                remedy = REFUSAL_REMEDY
             else:
                 remedy = _remedy_for_refusal(volume, artifact_of(self._objects, pod, volume))
             found.append(Diagnosis(_CANNOT_RESTART, why, remedy + _KEEP_THEM, ours=True))
         return found
 
     def _of_doubt(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
-        """Warn of an obstacle to a restart that only the node or the source could confirm."""
+        """Warn of an obstacle to a restart that only the source could confirm."""
         artifact = artifact_of(self._objects, pod, volume)
         source = artifact.spec.source if artifact else None
-        if not (artifact and artifact.status.resolved and isinstance(source, RemoteSource)):
-            return None
-        uid, namespace = artifact.metadata.uid, artifact.metadata.namespace
-        grant = MountGrant(uid, source, artifact.spec.patterns, artifact.status.resolved, namespace)
-        store = self._objects.stores.get(pod["spec"].get("nodeName", ""))
-        trusts = bool(store and store.spec and store.spec.trust_expected_digest)
-        if not may_have(grant, UNRECORDED, self._objects.artifacts.values(), trusts_digests=trusts):
-            why = f"{volume.artifact} has only the expectedDigest of a model that may be private"
-            return Diagnosis(
-                "may not start again", why, f"unless it was imported, {REFUSAL_REMEDY}"
-            )
-        if volume.secret or not source.secret_name:
+        if volume.secret or not (isinstance(source, RemoteSource) and source.secret_name):
             return None
         return Diagnosis(
             "may not start on a node that lacks the model",
@@ -329,6 +320,13 @@ def _is_deleted(objects: ClusterObjects, kind: Resource, name: str, namespace: s
     with suppress(ForbiddenError):
         body = get_or_none(objects.kube, kind, name, namespace)
         return body is None or (kind == CLAIMS and "deletionTimestamp" in body["metadata"])
+    return False
+
+
+def _is_empty(objects: ClusterObjects, name: str, namespace: str) -> bool:
+    with suppress(ForbiddenError):
+        body = get_or_none(objects.kube, SECRETS, name, namespace)
+        return body is not None and SecretFacts.from_wire(body).is_empty
     return False
 
 

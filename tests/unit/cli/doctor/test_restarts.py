@@ -171,6 +171,23 @@ def test_the_only_copy_of_a_degraded_artifact_must_reach_other_nodes(
         assert ("would not survive" in run_doctor(env.cluster, capsys)["Pods"]) == lost
 
 
+def test_the_only_copy_behind_an_air_gap_must_reach_other_nodes(capsys: Capture) -> None:
+    """The artifact is healthy there, although no source answers."""
+    with installed(settings={PEER_SYNC.name: "false"}) as env:
+        for name in ("node-a", "node-b"):
+            env.embedded.start_plugin(env.cluster.add_node(name))
+        env.artifact("tiny", "team-a")
+        digest = env.resolved("tiny", "team-a")
+        env.mounted("first", "tiny", "team-a")
+        env.hub.stop()
+        source = {"huggingFace": {"repository": "acme/tiny"}}
+        create(env, API, "ModelArtifact", "inside", {"source": source, "expectedDigest": digest})
+        pod = add_pod(env, "second", {"artifactName": "inside"})
+        env.until(lambda: unrestartable(env)["NoSource"] == 1, "the second Pod counts", 10)
+        assert env.files(pod)
+        assert "only one node has inside" in run_doctor(env.cluster, capsys)["Pods"]
+
+
 @pytest.mark.parametrize("code", [403, 429])
 def test_no_count_is_zero_while_the_pods_cannot_be_read(
     env: Installation, monkeypatch: pytest.MonkeyPatch, code: int
