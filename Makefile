@@ -38,7 +38,7 @@ ON_cluster   := $(BIN)/python -m tests.cluster.enter $(BIN)/python -m spec_tests
 
 # ---- Start
 
-help: ## list the main targets; CONTRIBUTING.md has the others
+help: ## list the main targets; docs/testing.md has the others
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: $(READY) ## create .venv with the locked dependencies; the other targets do so when they need it

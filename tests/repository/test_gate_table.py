@@ -65,9 +65,9 @@ def test_the_list_of_slow_tests_names_only_files_that_exist():
     assert [each for each in SLOW if not any(ROOT.glob(f"{each.partition('::')[0]}*"))] == []
 
 
-def test_every_target_is_described_in_make_help_or_in_contributing():
+def test_every_target_is_described_in_make_help_or_in_the_manual():
     in_help = set(re.findall(r"(?m)^([a-z-]+):.*## ", MAKEFILE))
-    page = (ROOT / "CONTRIBUTING.md").read_text("utf-8")
-    first_cells = re.findall(r"(?m)^\| (.*?) \|", page.partition("### Other targets")[2])
+    page = (ROOT / "docs/testing.md").read_text("utf-8")
+    first_cells = re.findall(r"(?m)^\| (.*?) \|", page.partition("## Other targets")[2])
     assert TARGETS - in_help <= set(re.findall(r"`([a-z0-9-]+)`", " ".join(first_cells)))
     assert len(in_help) <= 17
