@@ -253,6 +253,11 @@ class KubeError(ExternalError):
         self.reason = reason
         self.retry_after_seconds = retry_after_seconds
 
+    @property
+    def with_detail(self) -> str:
+        """Return the message together with the API server's own words."""
+        return ": ".join(filter(None, (str(self), self.detail)))
+
 
 class NotFoundError(KubeError):
     """404: the object, or the resource itself, is not there."""

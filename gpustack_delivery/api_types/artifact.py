@@ -247,3 +247,11 @@ class ModelArtifact:
             ArtifactSpec.from_wire(body.get("spec") or {}),
             ArtifactStatus.from_wire(body.get("status") or {}),
         )
+
+    @property
+    def secret_name(self) -> str | None:
+        """Return the name of the Secret with the source's credential, or None."""
+        source = self.spec.source
+        if isinstance(source, RemoteSource):
+            return source.secret_name or None
+        return None

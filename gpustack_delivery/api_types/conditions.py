@@ -32,6 +32,11 @@ class Condition(Wire):
     transition_time: Annotated[Time | None, Key("lastTransitionTime")] = None
     observed_generation: int = 0
 
+    @property
+    def words(self) -> str:
+        """Return the reason and the message as one text."""
+        return ": ".join(filter(None, (self.reason, self.message)))
+
 
 Conditions = tuple[Condition, ...]
 

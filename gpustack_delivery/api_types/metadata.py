@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self
 
+from gpustack_delivery.api_types.resources import Json, Resource
 from gpustack_delivery.api_types.wire import Always, Wire
 
 
@@ -56,3 +57,8 @@ class Metadata:
     def key(self) -> tuple[str, str]:
         """Return namespace and name; the namespace is empty for a cluster-scoped object."""
         return self.namespace, self.name
+
+    def as_controller(self, resource: Resource) -> Json:
+        """Return the owner reference that makes this object the controller of another."""
+        kind = resource.api_version, resource.kind
+        return OwnerReference(*kind, self.name, self.uid, controller=True).to_wire()

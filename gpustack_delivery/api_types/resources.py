@@ -31,6 +31,11 @@ class Resource:
             return f"{self.group}/{self.version}"
         return self.version
 
+    @property
+    def type_meta(self) -> Json:
+        """Return the `apiVersion` and `kind` with which each object of this kind begins."""
+        return {"apiVersion": self.api_version, "kind": self.kind}
+
     def path(self, namespace: str = "", name: str = "", subresource: str = "") -> str:
         """Return the URL path of the collection, of one object, or of its subresource."""
         root = f"/apis/{self.group}" if self.group else "/api"

@@ -19,7 +19,7 @@ from gpustack_delivery.api_types.node_store import NodeModelStore, NodeStoreSpec
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, Json
 from gpustack_delivery.cli.cluster_flags import add_kubeconfig_argument, kubeconfig_of
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir
-from gpustack_delivery.decisions.addresses import object_name_problem
+from gpustack_delivery.decisions.addresses import require_object_name
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.settings import MAX_HIGH_PERCENT
 from gpustack_delivery.errors import ConfigurationError, NotFoundError
@@ -158,9 +158,7 @@ def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermar
 
 
 def _node_spec(args: argparse.Namespace) -> NodeStoreSpec:
-    problem = object_name_problem(args.node_name)
-    if problem:
-        raise ConfigurationError(f"--node-name {problem}: {args.node_name!r}")
+    require_object_name("--node-name", args.node_name)
     kube = connect(kubeconfig_of(args))
     try:
         return NodeModelStore.from_wire(kube.get(NODE_MODEL_STORES, args.node_name)).spec

@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 import logging
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -133,7 +133,7 @@ def run(args: argparse.Namespace) -> int:
     clock = SystemClock()
     workers = Workers(KernelDisk(), clock)
     try:
-        with _display(args, clock) as display:
+        with nullcontext() if args.quiet or args.output else open_display(clock) as display:
             download = _Download(args, source, workers, display)
             download.show(Stage.WAITING, "checking what the folder has")
             waiting = partial(download.show, Stage.WAITING, "waiting for another pull")
@@ -213,8 +213,8 @@ class _RequestedSource:
 
 def _choose_files(
     source: _RequestedSource, folder: Path, request: str, args: argparse.Namespace
-) -> tuple[str, Manifest]:
-    """Return the commit, or "" if it is unknown, and the manifest of the files to download.
+) -> tuple[str | None, Manifest]:
+    """Return the commit, or None if it is unknown, and the manifest of the files to download.
 
     The manifest that an earlier pull recorded is reused if the user named its digest or commit.
     Local files with the expected digest take the place of a source that fails, refuses the model or
@@ -233,7 +233,7 @@ def _choose_files(
         if found is None:
             raise
         warn(f"local files have the expected digest, so this is ignored: {error}")
-        return "", found
+        return None, found
     return revision.commit, manifest
 
 
@@ -382,15 +382,6 @@ def _origin(revision: Revision, ca_file: str, clock: Clock) -> Iterator[Source]:
         repository = revision.repository
         url_of = partial(client.file_url, repository, revision.commit)
         yield connection.origin(url_of, partial(client.signer, repository, revision.token))
-
-
-@contextmanager
-def _display(args: argparse.Namespace, clock: Clock) -> Iterator[Display | None]:
-    if args.quiet or args.output:
-        yield None
-        return
-    with open_display(clock) as display:
-        yield display
 
 
 def _folder(text: str, *, medium: bool) -> Path:

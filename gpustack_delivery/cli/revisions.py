@@ -203,7 +203,11 @@ def warn_of_weights(
 
 
 def print_manifest(
-    manifest: Manifest, args: argparse.Namespace, *, revision: str = "", lines: bool = False
+    manifest: Manifest,
+    args: argparse.Namespace,
+    *,
+    revision: str | None = None,
+    lines: bool = False,
 ) -> None:
     """Print the digest, the number of files and the size, as `--output` and `--quiet` ask."""
     if args.output:

@@ -13,12 +13,12 @@ from typing import Final
 
 from gpustack_delivery.api_types.artifact import ATTRIBUTE_DIGEST, RESOLVED, ModelArtifact
 from gpustack_delivery.api_types.conditions import find
-from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.pods.consuming import mounted
 from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME
-from gpustack_delivery.errors import ConfigurationError, NotFoundError
+from gpustack_delivery.errors import ConfigurationError
+from gpustack_delivery.kube.objects import get_artifact
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.terminal import add_output_argument, write_data
 
@@ -76,16 +76,11 @@ def find_mountable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
         ConfigurationError: there is none of that name, or it is not resolved.
         KubeError: the API server is unreachable or denies the request.
     """
-    try:
-        artifact = ModelArtifact.from_wire(kube.get(MODEL_ARTIFACTS, name, namespace))
-    except NotFoundError:
-        raise ConfigurationError(
-            f"there is no ModelArtifact {name} in the namespace {namespace}"
-        ) from None
+    artifact = get_artifact(kube, name, namespace)
+    if artifact is None:
+        raise ConfigurationError(f"there is no ModelArtifact {name} in the namespace {namespace}")
     if not artifact.status.is_resolved:
         condition = find(artifact.status.conditions, RESOLVED)
-        detail = "Resolving"
-        if condition:
-            detail = ": ".join(filter(None, (condition.reason, condition.message)))
+        detail = condition.words if condition else "Resolving"
         raise ConfigurationError(f"the ModelArtifact {name} is not resolved: {detail}")
     return artifact

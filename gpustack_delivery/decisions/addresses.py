@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from gpustack_delivery.api_types.sources import HOST_ALIASES, containers
 from gpustack_delivery.api_types.sources.buckets import GOOGLE_STORAGE, Folder
+from gpustack_delivery.errors import ConfigurationError
 
 # The host names of the public hubs, each with its canonical endpoint.
 PUBLIC_HUBS: Final = {
@@ -136,6 +137,13 @@ def object_name_problem(name: str) -> str | None:
     if _OBJECT_NAME.fullmatch(name) and ".." not in name:
         return None
     return "must be an object's name: lowercase letters, digits, '-' and '.'"
+
+
+def require_object_name(flag: str, name: str) -> None:
+    """Raise a ConfigurationError unless a flag's value is a valid name for a Kubernetes object."""
+    problem = object_name_problem(name)
+    if problem:
+        raise ConfigurationError(f"{flag} {problem}: {name!r}")
 
 
 def listening_problem(host: str) -> str | None:

@@ -23,6 +23,8 @@ from gpustack_delivery.api_types.conditions import find, holds
 from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
 from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH, ModelPrefetch
 from gpustack_delivery.api_types.sources.kinds import RemoteSource
+from gpustack_delivery.decisions.pods.claims import claim_name
+from gpustack_delivery.decisions.pods.status import has_ended
 from gpustack_delivery.decisions.pods.volumes import (
     model_volumes,
     used_model_volumes,
@@ -180,7 +182,9 @@ def by_model(
         return model
 
     # An artifact that has yet to resolve names the copy that was imported for it.
-    named = {_key(a): listed(a, a.status.digest or a.spec.expected_digest) for a in artifacts}
+    named = {
+        a.metadata.key: listed(a, a.status.digest or a.spec.expected_digest) for a in artifacts
+    }
     unnamed: dict[str, ListedModel] = {}
     for prefetch in prefetches or ():
         model = named.get((prefetch.metadata.namespace, prefetch.spec.artifact_name))
@@ -266,21 +270,16 @@ def describe_source(artifact: ModelArtifact | None) -> tuple[str, str]:
     return "", ""
 
 
-def _key(artifact: ModelArtifact) -> tuple[str, str]:
-    return artifact.metadata.namespace, artifact.metadata.name
-
-
 def _is_consumer(pod: Mapping[str, Any]) -> bool:
     """Return whether a Pod counts as a model's user: it has not ended and is not a prefetch's."""
-    ended = (pod.get("status") or {}).get("phase") in {"Succeeded", "Failed"}
-    return not ended and LABEL_PREFETCH not in (pod["metadata"].get("labels") or {})
+    return not has_ended(pod) and LABEL_PREFETCH not in (pod["metadata"].get("labels") or {})
 
 
 def _mounted_directly(artifacts: Iterable[ModelArtifact]) -> dict[tuple[str, str], list[str]]:
     """Index the names of artifacts by namespace and their claim or image."""
     found: dict[tuple[str, str], list[str]] = defaultdict(list)
     for artifact in artifacts:
-        namespace, name = _key(artifact)
+        namespace, name = artifact.metadata.key
         match artifact.spec.source:
             case ClaimSource(claim_name=source) | ImageSource(reference=source):
                 found[namespace, source].append(name)
@@ -298,6 +297,5 @@ def _references(
         ours = model_volumes(pod)
     yield from ((volume.artifact, volume.digest) for volume in ours)
     for volume in pod["spec"].get("volumes") or ():
-        claim = (volume.get("persistentVolumeClaim") or {}).get("claimName")
-        source = claim or (volume.get("image") or {}).get("reference", "")
+        source = claim_name(volume) or (volume.get("image") or {}).get("reference", "")
         yield from ((name, "") for name in direct.get((pod["metadata"]["namespace"], source), ()))

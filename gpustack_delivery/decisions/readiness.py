@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from gpustack_delivery.api_types import prefetch as prefetches
 from gpustack_delivery.api_types.artifact import DEGRADED, RESOLVED, ModelArtifact, NodeCounts
-from gpustack_delivery.api_types.conditions import TRUE, Condition, find, holds
+from gpustack_delivery.api_types.conditions import TRUE, find, holds
 from gpustack_delivery.decisions.authorization import (
     AccessType,
     KubeletDirectory,
@@ -18,6 +18,7 @@ from gpustack_delivery.decisions.authorization import (
     authorize,
 )
 from gpustack_delivery.decisions.messages import count
+from gpustack_delivery.decisions.pods import status as pods
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
 from gpustack_delivery.errors import RefusedError, ResolutionReason
 
@@ -105,12 +106,12 @@ def of_artifact(artifact: ModelArtifact, nodes: int = 0) -> Readiness:
         if condition is None:
             return Readiness(Stage.WAITING, "resolving")
         if condition.reason in _FINAL_REASONS:
-            return Readiness(Stage.FAILED, _words(condition))
-        return Readiness(Stage.WAITING, _words(condition))
+            return Readiness(Stage.FAILED, condition.words)
+        return Readiness(Stage.WAITING, condition.words)
     counts = status.nodes
     degraded = find(status.conditions, DEGRADED)
     if degraded is not None and degraded.status == TRUE and not counts.ready:
-        return Readiness(Stage.WAITING, _words(degraded))
+        return Readiness(Stage.WAITING, degraded.words)
     text = f"resolved, {_describe_counts(counts)}"
     if _is_delivered(counts, nodes):
         return Readiness(Stage.READY, text)
@@ -146,10 +147,10 @@ def of_prefetch(prefetch: prefetches.ModelPrefetch) -> Readiness:
     for kind in (prefetches.DEGRADED, prefetches.LAPSED):
         condition = find(status.conditions, kind)
         if condition and condition.status == TRUE:
-            return Readiness(Stage.WAITING, f"{text}; {_words(condition)}")
+            return Readiness(Stage.WAITING, f"{text}; {condition.words}")
     progressing = find(status.conditions, prefetches.PROGRESSING)
     if progressing is not None and progressing.status != TRUE:
-        text = f"{text}; {_words(progressing)}"
+        text = f"{text}; {progressing.words}"
     return Readiness(Stage.WAITING, text)
 
 
@@ -157,16 +158,15 @@ def of_pod(pod: Mapping[str, Any]) -> Readiness:
     """Return a Pod's readiness from its status: it is ready once it is Ready or has succeeded."""
     status = pod.get("status") or {}
     node = pod["spec"].get("nodeName", "")
-    conditions = {one["type"]: one for one in status.get("conditions") or ()}
     if status.get("phase") == "Failed":
         reason = status.get("message") or status.get("reason") or "see kubectl describe pod"
         return Readiness(Stage.FAILED, f"failed: {reason}")
     if status.get("phase") == "Succeeded":
         return Readiness(Stage.READY, f"succeeded on {node}")
-    if conditions.get("Ready", {}).get("status") == TRUE:
+    if pods.condition(pod, "Ready").get("status") == TRUE:
         return Readiness(Stage.READY, f"ready on {node}")
     if not node:
-        why = conditions.get("PodScheduled", {}).get("message")
+        why = pods.condition(pod, "PodScheduled").get("message")
         if why:
             return Readiness(Stage.WAITING, f"not scheduled: {why}")
         return Readiness(Stage.WAITING, "not scheduled")
@@ -176,16 +176,12 @@ def of_pod(pod: Mapping[str, Any]) -> Readiness:
 def _waiting_reason(status: Mapping[str, Any]) -> str:
     containers = (*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ()))
     for container in containers:
-        waiting = (container.get("state") or {}).get("waiting") or {}
-        if waiting.get("reason"):
-            return str(waiting["reason"])
+        reason = pods.waiting(container).get("reason")
+        if reason:
+            return str(reason)
     if status.get("phase") == "Running":
         return "running but not ready"
     return "starting"
-
-
-def _words(condition: Condition) -> str:
-    return ": ".join(filter(None, (condition.reason, condition.message)))
 
 
 def resolved_at(artifact: ModelArtifact | None) -> float:

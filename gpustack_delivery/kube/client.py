@@ -137,10 +137,9 @@ class KubeClient:
         call = _Call("GET", resource.path(selection.namespace), query)
         body = self._object(call, page_of(selection.parts))
         metadata = body.get("metadata") or {}
-        # The items of built-in types lack kind and apiVersion.
-        named = {"apiVersion": resource.api_version, "kind": resource.kind}
         return ListPage(
-            items=[named | item for item in body.get("items") or ()],
+            # The items of built-in types lack kind and apiVersion.
+            items=[resource.type_meta | item for item in body.get("items") or ()],
             resource_version=metadata.get("resourceVersion", ""),
             continue_token=metadata.get("continue", ""),
         )
@@ -183,12 +182,11 @@ class KubeClient:
         self, resource: Resource, body: Json, *, field_manager: str, subresource: str = ""
     ) -> Json:
         """Apply a partial object by server-side apply."""
-        named = {"apiVersion": resource.api_version, "kind": resource.kind} | body
         call = _Call(
             "PATCH",
             _path_of(resource, body, subresource),
             {"fieldManager": field_manager, "force": "true"},
-            named,
+            resource.type_meta | body,
             "application/apply-patch+yaml",
         )
         return self._object(call)

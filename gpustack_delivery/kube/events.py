@@ -98,12 +98,10 @@ class EventRecorder:
         now = format_time(self._clock.now())
         name = f"{involved.name[:230].rstrip('-.')}.{secrets.token_hex(8)}"
         body: Json = {
-            "apiVersion": EVENTS.api_version,
-            "kind": EVENTS.kind,
+            **EVENTS.type_meta,
             "metadata": {"name": name, "namespace": namespace},
             "involvedObject": {
-                "apiVersion": resource.api_version,
-                "kind": resource.kind,
+                **resource.type_meta,
                 "namespace": involved.namespace,
                 "name": involved.name,
                 "uid": involved.uid,

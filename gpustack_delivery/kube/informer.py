@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import logging
 import random
-import threading
 from collections.abc import Callable
 from math import inf
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
@@ -23,7 +22,7 @@ from gpustack_delivery.errors import GoneError, KubeError
 from gpustack_delivery.kube.contact import Outage
 from gpustack_delivery.ports import Clock, ListPage, ListSelection, Watch, WatchEvent
 from gpustack_delivery.redaction import describe_defect
-from gpustack_delivery.waiting import wait_until
+from gpustack_delivery.waiting import BackgroundThread, wait_until
 
 INITIAL_BACKOFF_SECONDS: Final = 1.0
 MAX_BACKOFF_SECONDS: Final = 30.0
@@ -51,7 +50,7 @@ class ListWatcher(Protocol):
         """Open a watch with bookmarks."""
 
 
-class Informer(Generic[Record]):
+class Informer(BackgroundThread, Generic[Record]):
     """A local cache of one kind's selected objects, kept current by a watch; thread-safe.
 
     Args:
@@ -70,42 +69,32 @@ class Informer(Generic[Record]):
         *,
         rest: float = 0.0,
     ) -> None:
+        super().__init__(f"informer:{selection.resource.plural}")
         self.outage = Outage(clock)
         self._kube = kube
         self._clock = clock
         self._selection = selection
         self._decode = decode
         self._rest = rest
-        self._changed = threading.Condition()
         self._records: dict[Key, Record] = {}
         self._listeners: list[Listener[Record]] = []
         self._when_synced: list[Callable[[], None]] = []
         self._synced = False
-        self._stopping = False
         self._watch: Watch | None = None
         self._current_at = -inf
         self._restarted_at = -inf
         self._version = ""  # only the informer's thread uses this and the next two fields
         self._rested_at = -inf
         self._last_error: type[KubeError] | None = None
-        self._thread = threading.Thread(
-            target=self._run, name=f"informer:{selection.resource.plural}", daemon=True
-        )
-
-    def start(self) -> None:
-        """Begin to list and watch."""
-        self._thread.start()
 
     def stop(self) -> None:
         """End the watch and wait for the thread; idempotent, and safe before `start`."""
         with self._changed:
             self._stopping = True
             watch = self._watch
-            self._changed.notify_all()
         if watch is not None:
             watch.close()
-        if self._thread.ident is not None:
-            self._thread.join()
+        super().stop()
 
     @property
     def synced(self) -> bool:

@@ -185,8 +185,7 @@ class Elector:
         if spec.get("holderIdentity") == self._identity:
             acquired = spec.get("acquireTime", now)
         return {
-            "apiVersion": LEASES.api_version,
-            "kind": LEASES.kind,
+            **LEASES.type_meta,
             "metadata": {"name": self._name, "namespace": self._namespace},
             "spec": {
                 "holderIdentity": self._identity,

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.metadata import Metadata
-from gpustack_delivery.api_types.resources import Json, Resource
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, Json, Resource
 from gpustack_delivery.api_types.wire import optional_time, present
 from gpustack_delivery.errors import NotFoundError
 from gpustack_delivery.ports import Kube, ListPage, ListSelection
@@ -17,6 +18,12 @@ def get_or_none(kube: Kube, resource: Resource, name: str, namespace: str = "") 
         return kube.get(resource, name, namespace)
     except NotFoundError:
         return None
+
+
+def get_artifact(kube: Kube, name: str, namespace: str) -> ModelArtifact | None:
+    """Return a ModelArtifact, or None if it does not exist."""
+    body = get_or_none(kube, MODEL_ARTIFACTS, name, namespace)
+    return ModelArtifact.from_wire(body) if body else None
 
 
 def list_all(

@@ -218,8 +218,7 @@ class SharedSecret:
             _CA: identity.ca_pem,
         }
         return {
-            "apiVersion": SECRETS.api_version,
-            "kind": SECRETS.kind,
+            **SECRETS.type_meta,
             "metadata": {"name": self._name, "namespace": self._namespace},
             "type": "kubernetes.io/tls",
             "data": {key: base64.b64encode(text.encode()).decode() for key, text in texts.items()},

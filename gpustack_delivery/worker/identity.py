@@ -31,11 +31,12 @@ def discover_username(kube: Kube, own_token: Callable[[], Token | None]) -> str:
     """
     try:
         review: Mapping[str, Any] = kube.create(
-            SELF_SUBJECT_REVIEWS, _review(SELF_SUBJECT_REVIEWS.kind)
+            SELF_SUBJECT_REVIEWS, SELF_SUBJECT_REVIEWS.type_meta
         )
     except (NotFoundError, ForbiddenError):
         review = _review_token(kube, own_token())
-    username = _username(review.get("status"))
+    status = review.get("status") or {}
+    username: str | None = (status.get("userInfo") or status.get("user") or {}).get("username")
     if not username:
         raise ConfigurationError(
             "the API server does not say who this worker is: it serves no SelfSubjectReview and "
@@ -45,31 +46,20 @@ def discover_username(kube: Kube, own_token: Callable[[], Token | None]) -> str:
     return username
 
 
-def own_uid(kube: Kube) -> str:
-    """Return the UID of the worker's account, which tenants cannot read; "" if it is unknown."""
+def own_uid(kube: Kube) -> str | None:
+    """Return the UID of the worker's account, which tenants cannot read; None if it is unknown."""
     try:
-        review = kube.create(SELF_SUBJECT_REVIEWS, _review(SELF_SUBJECT_REVIEWS.kind))
+        review = kube.create(SELF_SUBJECT_REVIEWS, SELF_SUBJECT_REVIEWS.type_meta)
     except (NotFoundError, ForbiddenError):
-        return ""
-    return str(review["status"]["userInfo"].get("uid", ""))
+        return None
+    return review["status"]["userInfo"].get("uid") or None
 
 
 def _review_token(kube: Kube, token: Token | None) -> Mapping[str, Any]:
     if not token:
         return {}
-    body = _review(TOKEN_REVIEWS.kind) | {"spec": {"token": token.reveal()}}
+    body = TOKEN_REVIEWS.type_meta | {"spec": {"token": token.reveal()}}
     try:
         return kube.create(TOKEN_REVIEWS, body)
     except (NotFoundError, ForbiddenError):
         return {}
-
-
-def _review(kind: str) -> dict[str, Any]:
-    return {"apiVersion": "authentication.k8s.io/v1", "kind": kind}
-
-
-def _username(status: Mapping[str, Any] | None) -> str | None:
-    """Return the username in a SelfSubjectReview's or TokenReview's status, or None."""
-    status = status or {}
-    user = status.get("userInfo") or status.get("user") or {}
-    return user.get("username") or None

@@ -58,6 +58,7 @@ from gpustack_delivery.decisions.pods.pulling import (
 )
 from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod
 from gpustack_delivery.decisions.pods.restarting import PodNeeds
+from gpustack_delivery.decisions.pods.status import has_ended
 from gpustack_delivery.kube.informer import Informer, ListWatcher, Record
 from gpustack_delivery.kube.optional import OptionalKinds
 from gpustack_delivery.ports import Clock, Kube, ListSelection
@@ -130,8 +131,7 @@ class ConsumerPod:
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> ConsumerPod:
         """Read a Pod's metadata, and whether it has finished."""
-        phase = (body.get("status") or {}).get("phase", "")
-        return cls(Metadata.from_wire(body), phase in {"Succeeded", "Failed"})
+        return cls(Metadata.from_wire(body), has_ended(body))
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from gpustack_delivery.api_types.consumers import INSTANCES, MODEL_DEPLOYMENTS
 from gpustack_delivery.kube.events import EventRecorder
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.worker.controllers import ControllerContext
@@ -74,7 +75,14 @@ class LeaderTerm:
         events = EventRecorder(kube, clock)
         secrets_in = options.namespace if options.watches_own_secrets else ""
         self._informers = Informers(kube, clock, secrets_in, options.namespace)
-        self._settings = _new_settings(kube, clock, options, events)
+        self._settings = Settings(
+            kube,
+            clock,
+            options.namespace,
+            options.environment,
+            events,
+            options.webhook_configuration,
+        )
         clients = SourceClients(
             kube, options.namespace, self._settings.values_for_source, open_source_client
         )
@@ -99,7 +107,10 @@ class LeaderTerm:
         if options.startup_taint:
             self._controllers.append(StartupTaint(context, options.startup_taint))
         if options.runs_consumers:
-            self._controllers.append(Consumers(context))
+            self._controllers += [
+                Consumers(context, MODEL_DEPLOYMENTS),
+                Consumers(context, INSTANCES),
+            ]
         name = options.webhook_configuration
         if name:
             of_pods = options.pod_webhook_configuration
@@ -146,11 +157,3 @@ class LeaderTerm:
             self._started.append(controller)
             controller.start()
         self._complete = True
-
-
-def _new_settings(
-    kube: Kube, clock: Clock, options: WorkerOptions, events: EventRecorder
-) -> Settings:
-    namespace = options.namespace
-    environment = options.environment
-    return Settings(kube, clock, namespace, environment, events, options.webhook_configuration)

@@ -113,7 +113,7 @@ class Worker:
         )
         self._certificate = certificate
         self._metrics.follow_certificate(lambda: certificate.needs_renewal)
-        self._prefetch_admission.start()
+        self._prefetch_admission.nodes.start()
         if options.pod_webhook_configuration:
             self._warm_nodes.start()
         self._webhooks = Webhooks(
@@ -163,7 +163,7 @@ class Worker:
             self._public_api.stop()
             self._public_api = None
         self._warm_nodes.stop()
-        self._prefetch_admission.stop()
+        self._prefetch_admission.nodes.stop()
 
     @property
     def url(self) -> str:
@@ -234,17 +234,17 @@ class Worker:
         return self._observe(first)
 
     def _observe(self, route: str) -> Response:
-        text = [("Content-Type", "text/plain; charset=utf-8")]
         match route:
             case "metrics":
+                text = [("Content-Type", "text/plain; charset=utf-8")]
                 return Response(200, text, self._metrics.render())
             case "readyz" if self._stopping.is_set():
-                return Response(503, text, b"stopping\n")
+                return Response.text(503, "stopping")
             case "livez" if self._broken:
-                return Response(503, text, b"the controllers cannot run: see the log\n")
+                return Response.text(503, "the controllers cannot run: see the log")
             case "readyz" | "livez":
-                return Response(200, text, b"ok\n")
-        return Response(404, text, b"not found\n")
+                return Response.text(200, "ok")
+        return Response.text(404, "not found")
 
     def _refresh_loop(self) -> None:
         """Refresh the certificates periodically until shutdown."""

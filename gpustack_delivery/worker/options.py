@@ -11,13 +11,16 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.api_types.resources import DRIVER_NAME
-from gpustack_delivery.decisions.addresses import listening_problem, object_name_problem
+from gpustack_delivery.decisions.addresses import (
+    listening_problem,
+    require_object_name,
+)
 from gpustack_delivery.decisions.pods.rendering import NO_ADDITIONS, PodAdditions
 from gpustack_delivery.decisions.settings import check_seeds
 from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.kube.client import SERVICE_ACCOUNT
-from gpustack_delivery.kube.leader import LEASE_SECONDS, MAX_LEASE_SECONDS
+from gpustack_delivery.kube.leader import LEASE_SECONDS
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.worker.pod_flags import KEY
 
@@ -28,7 +31,7 @@ TOKEN_FILE: Final = SERVICE_ACCOUNT / "token"
 
 @dataclass(frozen=True, slots=True)
 class WorkerOptions:
-    """A worker's options; an invalid value raises ConfigurationError.
+    """A worker's options; an invalid name, address or seed raises ConfigurationError.
 
     Attributes:
         namespace: the operator namespace: Settings, CA bundle, Lease, certificate, the plugin's
@@ -86,9 +89,7 @@ class WorkerOptions:
             ("--pod-webhook-configuration", self.pod_webhook_configuration or "unset"),
             ("--public-api-service", self.public_api_service or "unset"),
         ):
-            problem = object_name_problem(value)
-            if problem:
-                raise ConfigurationError(f"{flag} {problem}: {value!r}")
+            require_object_name(flag, value)
         if self.startup_taint and not KEY.fullmatch(self.startup_taint):
             raise ConfigurationError(
                 f"--startup-taint must be a taint's key, such as {DRIVER_NAME}/agent-not-ready: "
@@ -97,14 +98,6 @@ class WorkerOptions:
         problem = listening_problem(self.host)
         if problem:
             raise ConfigurationError(f"--host {problem}: {self.host!r}")
-        if not 0 <= self.webhook_port <= 65535:
-            raise ConfigurationError("--webhook-port must be a whole number from 0 to 65535")
-        if not 0 <= (self.public_api_port or 0) <= 65535:
-            raise ConfigurationError("--public-api-port must be a whole number from 0 to 65535")
-        if not MIN_LEASE_SECONDS <= self.lease_seconds <= MAX_LEASE_SECONDS:
-            raise ConfigurationError(
-                f"--lease-seconds must be from {MIN_LEASE_SECONDS} to {MAX_LEASE_SECONDS}"
-            )
         check_seeds(self.environment)
 
     @property

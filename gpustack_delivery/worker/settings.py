@@ -13,8 +13,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.api_types.metadata import Metadata
-from gpustack_delivery.api_types.node_store import NodeStoreSpec
+from gpustack_delivery.api_types.node_store import NodeStoreSpec, ca_bundle_problem
 from gpustack_delivery.api_types.resources import (
+    CONFIG_MAPS,
     NAMESPACES,
     NODE_MODEL_STORES,
     SECRETS,
@@ -68,6 +69,13 @@ def read_kept(kube: Kube, webhook_configuration: str) -> KeptSettings:
     if not webhook_configuration:
         return KeptSettings()
     return KeptSettings.from_wire(get_or_none(kube, VALIDATING_WEBHOOKS, webhook_configuration))
+
+
+def ca_problem(kube: Kube, namespace: str, name: str) -> str | None:
+    """Return what is wrong with the CA bundle's ConfigMap, if the Settings name one."""
+    if not name:
+        return None
+    return ca_bundle_problem(name, get_or_none(kube, CONFIG_MAPS, name, namespace))
 
 
 def missing_namespaces(kube: Kube, policy: str) -> str | None:
@@ -195,7 +203,9 @@ class Settings(BackgroundThread):
                 step = self._save
                 pause = _RESYNC_SECONDS
             except KubeError as error:
-                self._not_kept(f"the copy of the Settings is not read or saved: {_why(error)}")
+                self._not_kept(
+                    f"the copy of the Settings is not read or saved: {error.with_detail}"
+                )
                 pause = _RETRY_SECONDS
             until = self._clock.monotonic() + pause
             with self._changed:
@@ -266,7 +276,7 @@ class Settings(BackgroundThread):
             write(kept.to_wire(unchanged=largest))
             self._not_kept(
                 f"the Setting {largest} is in force, but would be lost with the Secret; shorten "
-                f"its value, because saving a copy of it was refused: {_why(error)}"
+                f"its value, because saving a copy of it was refused: {error.with_detail}"
             )
 
     def _not_kept(self, message: str) -> None:
@@ -332,7 +342,3 @@ class Settings(BackgroundThread):
         _log.log(level, "%s", message)
         secret = Metadata(SECRET_NAME, self.namespace, stored.uid)
         self._events.record(SECRETS, secret, kind, reason, message)
-
-
-def _why(error: KubeError) -> str:
-    return ": ".join(filter(None, (str(error), error.detail)))

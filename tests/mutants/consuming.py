@@ -10,6 +10,7 @@ from gpustack_delivery.decisions.pods import rendering as pods
 from gpustack_delivery.decisions.settings import DELIVERY_MODE
 from gpustack_delivery.worker.controllers.consumers import Consumers
 from tests.mutants.seams import Patch, breaks, wrapping
+from tests.mutants.warming import without_secret
 
 
 @breaks("SC-PRF-01")
@@ -46,7 +47,7 @@ def mounts_no_claim_under_engine_delivery(original: Any, self: Any, plan: Any) -
 
 @breaks("NS-MNT-02")
 def omits_the_secret_ref(patch: Patch) -> None:
-    patch.setattr(pods, "_secret_name", lambda _: None)
+    patch.setattr(consuming, "volume", without_secret)
 
 
 @breaks("NS-MNT-01")

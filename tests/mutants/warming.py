@@ -9,7 +9,7 @@ from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition
 from gpustack_delivery.api_types.prefetch import DEGRADED, LAPSED
 from gpustack_delivery.api_types.selector import IN, Selector
 from gpustack_delivery.decisions.pods import rendering as pods
-from gpustack_delivery.decisions.pods.rendering import WarmUpPod, WarmUpTemplate, warm_up
+from gpustack_delivery.decisions.pods.rendering import WarmUpPod, WarmUpTemplate, volume, warm_up
 from gpustack_delivery.decisions.prefetches import availability
 from gpustack_delivery.decisions.prefetches import planning as prefetching
 from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary
@@ -73,10 +73,17 @@ def replaces_running_warm_up_pods(patch: Patch) -> None:
     patch.setattr(prefetching, "backoff_seconds", lambda _: 0.0)
 
 
+def without_secret(*given: Any) -> Any:
+    """Render a model's volume without its `nodePublishSecretRef`."""
+    rendered = volume(*given)
+    rendered["csi"].pop("nodePublishSecretRef", None)
+    return rendered
+
+
 @breaks("MP-POD-02")
 def forgets_the_secret(patch: Patch) -> None:
     """Deliberate bug: leave a private artifact's Secret out of the warm-up Pod's volume."""
-    patch.setattr(pods, "_secret_name", lambda _: None)
+    patch.setattr(pods, "volume", without_secret)
 
 
 @breaks("MP-POD-03")

@@ -12,7 +12,6 @@ from tests.repository.tree import sources
 
 PIECES_OF_TEXT: Final = {
     "cli.doctor.certificate._read",
-    "cli.doctor.finding.collect",
     "cli.doctor.sources._ca_bundle",
     "cli.doctor.sources._files",
     "cli.source_urls.sent",
@@ -32,13 +31,8 @@ PIECES_OF_TEXT: Final = {
 """These return a clause, a cell of a table or a file's content, which may have no characters."""
 
 FIELDS: Final = {
-    "cli.doctor.installation._release",
-    "cli.pull._choose_files",
-    "cli.wait.observing._created_at",
     "decisions.artifacts.artifact_conditions.resolved_message",
     "decisions.node.configuration._threshold",
-    "decisions.pods.consuming.digest",
-    "decisions.prefetches.planning.digest",
     "decisions.setting_parsers.parse_config_map",
     "decisions.setting_parsers.parse_proxy",
     "sources.hub_environment.read",
@@ -47,8 +41,6 @@ FIELDS: Final = {
     "api_types.consumers._artifact_name",
     "api_types.node_store.ca_bundle_of",
     "worker.controllers.artifacts._connection",
-    "worker.identity.own_uid",
-    "worker.public_api.front_proxy._common_name",
     "worker.public_api.tables._object_name",
     "worker.public_api.targets.parameter",
 }

@@ -28,7 +28,7 @@ from gpustack_delivery.cli.doctor.node import check_machine, check_node
 from gpustack_delivery.cli.doctor.printing import print_finding
 from gpustack_delivery.cli.locations import add_cache_root, add_kubelet_dir, operator_namespace
 from gpustack_delivery.cli.shell import IF_VALUES
-from gpustack_delivery.decisions.addresses import object_name_problem
+from gpustack_delivery.decisions.addresses import require_object_name
 from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.host.platforms import require_linux
@@ -57,9 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Print the findings; return 1 if any is a problem, or with --strict a warning, else 0."""
     if args.node_name:
-        problem = object_name_problem(args.node_name)
-        if problem:
-            raise ConfigurationError(f"--node-name {problem}: {args.node_name!r}")
+        require_object_name("--node-name", args.node_name)
         require_linux("checking a node")
     findings = []
     for found in _findings(args, clock or SystemClock()):

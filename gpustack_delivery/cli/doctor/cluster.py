@@ -16,7 +16,6 @@ from gpustack_delivery.api_types.resources import (
     MODEL_ARTIFACTS,
     MUTATING_WEBHOOKS,
     VALIDATING_WEBHOOKS,
-    Json,
 )
 from gpustack_delivery.cli.doctor.certificate import check_certificate
 from gpustack_delivery.cli.doctor.controllers import check_controllers
@@ -59,6 +58,7 @@ from gpustack_delivery.cli.doctor.workloads import (
     unreachable_worker,
 )
 from gpustack_delivery.cli.shell import command
+from gpustack_delivery.decisions.pods.status import condition
 from gpustack_delivery.errors import KubeError, NotFoundError
 from gpustack_delivery.kube.client import KubeClient
 from gpustack_delivery.kube.objects import get_or_none
@@ -177,8 +177,7 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
             raise installation.lost(f"there is no {kind.kind} for our kinds")
     require_service(installation, found[0])
     body = {
-        "apiVersion": MODEL_ARTIFACTS.api_version,
-        "kind": MODEL_ARTIFACTS.kind,
+        **MODEL_ARTIFACTS.type_meta,
         "metadata": {"generateName": "doctor-", "namespace": namespace},
         "spec": {
             "source": {"huggingFace": {"repository": "gpustack/doctor", "revision": "main"}},
@@ -212,8 +211,7 @@ def _public_api(installation: Installation) -> str:
         if service is None:
             continue
         found += 1
-        conditions = (service.get("status") or {}).get("conditions") or ()
-        available: Json = next((one for one in conditions if one["type"] == "Available"), {})
+        available = condition(service, "Available")
         if available.get("status") != "True":
             details = available.get("message", "the API server has not checked it yet")
             cure = unreachable_worker(installation, details, "public-api")

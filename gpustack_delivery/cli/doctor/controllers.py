@@ -13,6 +13,7 @@ from gpustack_delivery.api_types.wire import parse_time
 from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, named
 from gpustack_delivery.cli.doctor.workloads import WORKER, labels_of
 from gpustack_delivery.cli.shell import command
+from gpustack_delivery.decisions.pods.status import phase
 from gpustack_delivery.errors import KubeError
 from gpustack_delivery.kube import controller
 from gpustack_delivery.kube.objects import list_all
@@ -33,7 +34,7 @@ def check_controllers(kube: Kube, worker: Json, now: float) -> Iterator[ProblemE
         "kubectl logs -n {} -l {} -c main --since=15m --tail=-1", namespace, selector
     )
     for pod in list_all(kube, PODS, namespace, label_selector=labels_of(WORKER)):
-        if (pod.get("status") or {}).get("phase") != "Running":
+        if phase(pod) != "Running":
             continue
         path = f"{PODS.path(namespace, pod['metadata']['name'], 'log')}?{_RECENT}"
         try:

@@ -85,47 +85,44 @@ def lacks_permission(error: KubeError) -> bool:
     return isinstance(error, ForbiddenError) and bool(_LACKS_PERMISSION.search(error.detail))
 
 
-def check_each(name: str, run: Callable[[], Iterable[ProblemError | str]]) -> Iterator[Finding]:
-    """Run a check that yields several results; if it raises, that is one more finding."""
-    results: list[ProblemError | str] = []
-
-    def collect() -> str:
-        results.extend(run())
-        return ""
-
-    whole = check(name, collect)
-    yield from (_finding(name, result) for result in results)
-    if whole.remedy:
-        yield whole
-
-
 def check(name: str, run: Callable[[], str]) -> Finding:
     """Run a check and turn its message, or any exception, into a finding."""
+    return next(check_each(name, lambda: [run()]))
+
+
+def check_each(name: str, run: Callable[[], Iterable[ProblemError | str]]) -> Iterator[Finding]:
+    """Run a check that yields several results; if it raises, that is one more finding."""
     try:
-        return _finding(name, run())
-    except ProblemError as problem:
-        return _finding(name, problem)
-    except KubeError as error:
-        message = ": ".join(filter(None, (str(error), error.detail)))
-        remedy = "correct the error that the API server reports"
-        if lacks_permission(error):
+        for result in run():
+            yield _finding(name, result)
+    except Exception as error:  # noqa: BLE001 - the other checks are still worth making
+        yield _finding(name, _as_problem(name, error))
+
+
+def _as_problem(name: str, error: Exception) -> ProblemError:
+    """Give an exception that has ended a check its remedy."""
+    message = error.with_detail if isinstance(error, KubeError) else str(error)
+    match error:
+        case ProblemError():
+            return error
+        case KubeError() if lacks_permission(error):
             message = error.detail
             remedy = "run doctor as a cluster administrator"
-        elif error.code == 401:
+        case KubeError(code=401):
             remedy = "log in again, or correct the kubeconfig"
-        elif not 400 <= error.code < 500:
+        case KubeError() if 400 <= error.code < 500:
+            remedy = "correct the error that the API server reports"
+        case KubeError():
             remedy = "check that the API server is running and reachable from here"
-    except ConfigurationError as error:
-        message = str(error)
-        remedy = "correct the Settings, or this process's environment"
-    except DeliveryError as error:
-        message = str(error)
-        remedy = "run this as root on the node, or in the plugin's container"
-    except Exception as error:  # noqa: BLE001 - the other checks are still worth making
-        _log.error("the check %s failed: %s", name, describe_defect(error))
-        message = f"internal error in this check: {type(error).__name__}"
-        remedy = "report it with the stack trace on standard error"
-    return _finding(name, ProblemError(message, remedy))
+        case ConfigurationError():
+            remedy = "correct the Settings, or this process's environment"
+        case DeliveryError():
+            remedy = "run this as root on the node, or in the plugin's container"
+        case _:
+            _log.error("the check %s failed: %s", name, describe_defect(error))
+            message = f"internal error in this check: {type(error).__name__}"
+            remedy = "report it with the stack trace on standard error"
+    return ProblemError(message, remedy)
 
 
 def _finding(name: str, result: ProblemError | str) -> Finding:

@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from gpustack_delivery.api_types.conditions import TRUE, read_conditions
-from gpustack_delivery.api_types.resources import LEASES, SECRETS, Json, Resource
+from gpustack_delivery.api_types.resources import LEASES, NAMESPACES, SECRETS, Json, Resource
 from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, named
 from gpustack_delivery.cli.doctor.helm import DEPLOYED, HelmRecord, read_record
 from gpustack_delivery.cli.doctor.objects import release_finalizers, resource_of
@@ -41,7 +41,6 @@ KINDS: Final = {
 }
 """The kinds that are searched for the chart's label, by API version."""
 INSTALLED_WITH: Final = "worker.gpustack.ai/installed-with"
-_NAMESPACES: Final = Resource("", "v1", "namespaces", "Namespace", namespaced=False)
 # Admission policies and autoscalers legitimately change workloads, so their Pods are checked
 # instead. CRDs are checked in `definitions`.
 _NOT_COMPARED: Final = frozenset({"Deployment", "DaemonSet", "CustomResourceDefinition"})
@@ -97,7 +96,9 @@ class Installation:
 
     def find_all(self, kind: Resource) -> list[Json]:
         """Return the release's objects of a kind, such as the DaemonSet of each pool."""
-        release, _ = self.home or (None, None)
+        if self.home is None:
+            return []
+        release, _ = self.home
         return [one for one in self.objects if (one["kind"], _release(one)) == (kind.kind, release)]
 
     def find(self, kind: Resource) -> Json | None:
@@ -141,7 +142,7 @@ class Installation:
             release,
             name,
         )
-        namespace = get_or_none(self.kube, _NAMESPACES, name)
+        namespace = get_or_none(self.kube, NAMESPACES, name)
         if namespace is None or not namespace["metadata"].get("deletionTimestamp"):
             if self.home is None:
                 return ProblemError("the chart is not installed", _INSTALL, install)
@@ -194,7 +195,9 @@ def check_objects(installation: Installation) -> Iterator[ProblemError | str]:
     live |= {_key(one): one for one in _made_by_the_worker(installation)}
     absent = [] if record else _absent_by_annotation(installation)
     changed = []
-    for wanted in _recorded(installation):
+    for wanted in record.objects if record else ():
+        if LABEL not in _metadata(wanted, "labels").items():
+            continue  # an object of a parent chart that includes ours
         found = live.get(_key(wanted)) or _get(installation.kube, wanted)
         if found is None:
             absent.append(_title(wanted))
@@ -229,15 +232,6 @@ def _absent_by_annotation(installation: Installation) -> list[str]:
     notes = (_metadata(one, "annotations").get(INSTALLED_WITH, "") for one in installation.objects)
     wanted = {name.replace("/", " ") for note in notes for name in note.split()}
     return sorted(wanted - set(map(_title, installation.objects)))
-
-
-def _recorded(installation: Installation) -> Iterator[Json]:
-    """Yield the objects in Helm's record, except those of a parent chart that includes ours."""
-    if installation.record is None:
-        return
-    for one in installation.record.objects:
-        if LABEL in _metadata(one, "labels").items():
-            yield one
 
 
 def _made_by_the_worker(installation: Installation) -> Iterator[Json]:
@@ -289,8 +283,8 @@ def _metadata(body: Json, key: str) -> Any:
     return body["metadata"].get(key) or {}
 
 
-def _release(body: Json) -> str:
-    return str(_metadata(body, "labels").get("app.kubernetes.io/instance", ""))
+def _release(body: Json) -> str | None:
+    return _metadata(body, "labels").get("app.kubernetes.io/instance") or None
 
 
 def _key(body: Json) -> tuple[str, str, str]:

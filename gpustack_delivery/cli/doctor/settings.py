@@ -12,7 +12,6 @@ from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from gpustack_delivery.api_types.node_store import ca_bundle_problem
 from gpustack_delivery.api_types.resources import CONFIG_MAPS, SECRETS, VALIDATING_WEBHOOKS, Json
 from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, as_alternative, named
@@ -41,7 +40,7 @@ from gpustack_delivery.decisions.settings import (
 from gpustack_delivery.errors import ConfigurationError, ResolutionReason
 from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
-from gpustack_delivery.worker.settings import missing_namespaces
+from gpustack_delivery.worker.settings import ca_problem, missing_namespaces
 
 _CORRECT_SEEDS: Final = "correct the chart's value worker.env"
 _CREATE_SECRET: Final = "kubectl create secret generic {} -n {}"  # noqa: S105 - no password
@@ -74,8 +73,15 @@ def check_settings(
         *_lost(objects, worker, now, variables, has_secret=secret is not None),
         *_invalid(secret, now, variables),
     ]
-    if CA_BUNDLE.name not in kept.lost:
-        problems += _unusable_ca_bundle(kube, namespace, values)
+    bundle = values[CA_BUNDLE.name]
+    if CA_BUNDLE.name not in kept.lost and (why := ca_problem(kube, namespace, bundle)):
+        problems.append(
+            ProblemError(
+                f"{why}, so nothing is resolved, downloaded or collected",
+                f"correct the Setting {CA_BUNDLE.name}, or create it from your file ca.crt",
+                command("kubectl create configmap {} -n {} --from-file=ca.crt", bundle, namespace),
+            )
+        )
     warning = missing_namespaces(kube, values[SIGNATURE_POLICY.name])
     if warning:
         remedy = "correct the Setting, unless those namespaces are yet to be created"
@@ -136,26 +142,6 @@ def _invalid(
         yield ProblemError(abbreviate(unknown, separator="; "), _CORRECT_SEEDS)
 
 
-def _unusable_ca_bundle(
-    kube: Kube, namespace: str, values: Mapping[str, str]
-) -> Iterator[ProblemError]:
-    problem = _ca_problem(kube, namespace, values)
-    if problem:
-        name = values[CA_BUNDLE.name]
-        yield ProblemError(
-            f"{problem}, so nothing is resolved, downloaded or collected",
-            f"correct the Setting {CA_BUNDLE.name}, or create it from your file ca.crt",
-            command("kubectl create configmap {} -n {} --from-file=ca.crt", name, namespace),
-        )
-
-
-def _ca_problem(kube: Kube, namespace: str, values: Mapping[str, str]) -> str | None:
-    name = values[CA_BUNDLE.name]
-    if not name:
-        return None
-    return ca_bundle_problem(name, get_or_none(kube, CONFIG_MAPS, name, namespace))
-
-
 def _lost(
     objects: ClusterObjects,
     worker: Json,
@@ -176,7 +162,7 @@ def _lost(
     }
     broken |= now.implausible
     if CA_BUNDLE.name in lost:
-        problem = _ca_problem(objects.kube, namespace, lost)
+        problem = ca_problem(objects.kube, namespace, lost[CA_BUNDLE.name])
         if problem:
             broken[CA_BUNDLE.name] = problem
     create = []

@@ -6,7 +6,7 @@ Hubs redirect large files to another host, which firewall rules often miss.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from typing import Final
@@ -58,20 +58,14 @@ def check_sources(kube: Kube, namespace: str, access: SourceAccess) -> Iterator[
         if kind.is_model_hub:
             yield check("hub", partial(_hub, kube, namespace, access, kind, artifacts))
     for kind in SourceKind:
-        options = kind.record.endpoint_options
-        if options is not None:
-            yield from _check_named(kube, namespace, access, kind, options)
-
-
-def _check_named(
-    kube: Kube, namespace: str, access: SourceAccess, kind: SourceKind, options: Mapping[str, str]
-) -> Iterator[Finding]:
-    try:
-        endpoints = read_endpoints(access.endpoint(kind), options)
-    except ValueError:  # the check of the node's configuration reports it
-        return
-    for endpoint in endpoints.values():
-        yield check(kind.value, partial(_server, kube, namespace, access, endpoint.url))
+        if kind.record.endpoint_options is None:
+            continue
+        try:
+            endpoints = read_endpoints(access.endpoint(kind), kind.record.endpoint_options)
+        except ValueError:  # the check of the node's configuration reports it
+            continue
+        for endpoint in endpoints.values():
+            yield check(kind.value, partial(_server, kube, namespace, access, endpoint.url))
 
 
 def _server(kube: Kube, namespace: str, access: SourceAccess, url: str) -> str:
@@ -102,7 +96,7 @@ def _hub(
     artifacts: Sequence[ModelArtifact],
 ) -> str:
     endpoint = access.endpoint(kind)
-    via = _proxy_description(access, access.endpoint(kind))
+    via = _proxy_description(access, endpoint)
     bundle = _ca_bundle(kube, namespace, access)
     with closing(Http(proxy=access.https_proxy, no_proxy=access.no_proxy, ca_pem=bundle)) as http:
         client = new_client(kind, access, http)

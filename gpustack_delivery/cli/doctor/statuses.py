@@ -324,7 +324,7 @@ def _complaints(conditions: Iterable[Condition], now: float) -> Iterator[str]:
             bad = one.status == TRUE
         new = now - (one.transition_time or now) <= _SETTLING_SECONDS
         if (bad and not (one.reason in _PASSING and new)) or one.reason == "NoNodes":
-            yield _words(one)
+            yield one.words
 
 
 def _being_deleted(objects: ClusterObjects, kind: Resource, now: float) -> Iterator[NoticeError]:
@@ -351,7 +351,3 @@ def _describe(kind: Resource, item: Json) -> Command:
     if kind.namespaced:
         where = ["-n", item["metadata"]["namespace"]]
     return command("kubectl describe {} {}", stored(kind), [*where, item["metadata"]["name"]])
-
-
-def _words(condition: Condition) -> str:
-    return ": ".join(filter(None, (condition.reason, condition.message)))

@@ -5,7 +5,9 @@ The chart's Pods stay ready when one of these is broken, so their readiness does
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final, TypeAlias
 
 from gpustack_delivery.api_types.resources import (
     CONFIG_MAPS,
@@ -17,6 +19,7 @@ from gpustack_delivery.api_types.resources import (
     NODE_MODEL_STORES,
     PODS,
     SECRETS,
+    SERVICE_ACCOUNTS,
     SUBJECT_ACCESS_REVIEWS,
     Json,
     Resource,
@@ -29,8 +32,10 @@ from gpustack_delivery.cli.shell import command
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
 
-# A sample of each ServiceAccount's permissions: verb, resource, subresource, and whether it applies
-# only in the release namespace. The chart grants all of these, whatever its values are.
+Permission: TypeAlias = tuple[str, Resource, str, bool]
+"""A verb, a resource, a subresource, and whether it applies only in the release namespace."""
+
+# A sample of each ServiceAccount's permissions. The chart grants these, whatever its values are.
 _PERMISSIONS: Final = {
     WORKER: (
         ("watch", MODEL_ARTIFACTS, "", False),
@@ -48,7 +53,9 @@ _PERMISSIONS: Final = {
         ("watch", CONFIG_MAPS, "", True),
     ),
 }
-_ACCOUNTS: Final = Resource("", "v1", "serviceaccounts", "ServiceAccount")
+_OWN_ACCESS_REVIEWS: Final = replace(
+    SUBJECT_ACCESS_REVIEWS, plural="selfsubjectaccessreviews", kind="SelfSubjectAccessReview"
+)
 _SERVICES: Final = Resource("", "v1", "services", "Service")
 _MAX_SKEW_SECONDS: Final = 60
 
@@ -80,14 +87,14 @@ def check_roles(installation: Installation) -> str:
             continue
         namespace = workload["metadata"]["namespace"]
         account = workload["spec"]["template"]["spec"].get("serviceAccountName", "default")
-        if get_or_none(kube, _ACCOUNTS, account, namespace) is None:
+        if get_or_none(kube, SERVICE_ACCOUNTS, account, namespace) is None:
             wrong.append(f"the ServiceAccount {account} does not exist")
             continue
-        missing = []
-        for verb, resource, subresource, is_local in _PERMISSIONS[kind]:
-            scope = namespace if is_local else ""
-            if not _may(kube, namespace, account, _action(verb, resource, subresource, scope)):
-                missing.append(f"{verb} {resource.plural}/{subresource}".rstrip("/"))
+        subject = {
+            "user": f"system:serviceaccount:{namespace}:{account}",
+            "groups": ["system:serviceaccounts", f"system:serviceaccounts:{namespace}"],
+        }
+        missing = missing_permissions(kube, _PERMISSIONS[kind], namespace, subject)
         if missing:
             wrong.append(f"{account} may not {', '.join(missing)}")
     if wrong:
@@ -95,20 +102,20 @@ def check_roles(installation: Installation) -> str:
     return "the chart's accounts have their rights"
 
 
-def _action(verb: str, resource: Resource, subresource: str, namespace: str) -> Json:
-    what = {"group": resource.group, "resource": resource.plural, "subresource": subresource}
-    return what | {"verb": verb, "namespace": namespace}
-
-
-def _may(kube: Kube, namespace: str, account: str, action: Json) -> bool:
-    spec = {
-        "user": f"system:serviceaccount:{namespace}:{account}",
-        "groups": ["system:serviceaccounts", f"system:serviceaccounts:{namespace}"],
-        "resourceAttributes": action,
-    }
-    kind = {"apiVersion": SUBJECT_ACCESS_REVIEWS.api_version, "kind": SUBJECT_ACCESS_REVIEWS.kind}
-    review = kube.create(SUBJECT_ACCESS_REVIEWS, kind | {"spec": spec})
-    return bool((review.get("status") or {}).get("allowed"))
+def missing_permissions(
+    kube: Kube, wanted: Iterable[Permission], namespace: str, subject: Json | None = None
+) -> list[str]:
+    """Name the permissions that a subject lacks, or without one, that the caller lacks."""
+    kind = SUBJECT_ACCESS_REVIEWS if subject else _OWN_ACCESS_REVIEWS
+    missing = []
+    for verb, resource, subresource, is_local in wanted:
+        action = {"verb": verb, "group": resource.group, "resource": resource.plural}
+        action |= {"subresource": subresource, "namespace": namespace if is_local else ""}
+        spec = (subject or {}) | {"resourceAttributes": action}
+        review = kube.create(kind, kind.type_meta | {"spec": spec})
+        if not (review.get("status") or {}).get("allowed"):
+            missing.append(f"{verb} {resource.plural}/{subresource}".rstrip("/"))
+    return missing
 
 
 def require_service(installation: Installation, configuration: Json) -> None:

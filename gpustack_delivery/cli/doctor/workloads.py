@@ -11,6 +11,7 @@ from gpustack_delivery.cli.doctor.finding import ProblemError
 from gpustack_delivery.cli.doctor.installation import Installation
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.shell import Command, command
+from gpustack_delivery.decisions.pods.status import condition, has_ended, last_exit, waiting, words
 from gpustack_delivery.kube.objects import last_message, list_all
 from gpustack_delivery.ports import Kube
 
@@ -135,7 +136,9 @@ def _absent(installation: Installation, kind: Resource) -> ProblemError:
 
 
 def _pods(pods: Iterable[Json], namespace: str) -> list[Json]:
-    return [pod for pod in pods if pod["metadata"]["namespace"] == namespace and _is_active(pod)]
+    """Return a namespace's Pods that are neither terminating nor finished."""
+    own = (pod for pod in pods if pod["metadata"]["namespace"] == namespace)
+    return [pod for pod in own if not (pod["metadata"].get("deletionTimestamp") or has_ended(pod))]
 
 
 def _is_observed(workload: Json) -> bool:
@@ -164,12 +167,6 @@ def _check_counts(kube: Kube, workloads: list[Json], kind: Resource, pods: list[
 def _pool(pod: Json) -> str | None:
     labels: Mapping[str, str] = pod["metadata"]["labels"]
     return labels.get("model.csi.gpustack.ai/pool")
-
-
-def _is_active(pod: Json) -> bool:
-    """Return whether a Pod is neither terminating nor finished."""
-    phase = (pod.get("status") or {}).get("phase")
-    return not pod["metadata"].get("deletionTimestamp") and phase not in ("Failed", "Succeeded")
 
 
 def _desired_count(workload: Json) -> int:
@@ -201,36 +198,26 @@ def _missing(kube: Kube, workload: Json, count: int) -> ProblemError:
 
 def _not_ready(pod: Json) -> str | None:
     """Return why a Pod is not ready, None if it is."""
-    status = pod.get("status") or {}
-    conditions = {one["type"]: one for one in status.get("conditions") or ()}
-    if conditions.get("Ready", {}).get("status") == "True":
+    if condition(pod, "Ready").get("status") == "True":
         return None
-    if conditions.get("PodScheduled", {}).get("status") == "False":
-        return str(conditions["PodScheduled"].get("message", "it is not scheduled"))
-    containers = status.get("containerStatuses") or ()
-    why = _waiting(containers) or "its readiness probe has not passed"
-    return "; ".join([why, *filter(None, map(_last_exit, containers))])
+    scheduled = condition(pod, "PodScheduled")
+    if scheduled.get("status") == "False":
+        return str(scheduled.get("message", "it is not scheduled"))
+    containers = (pod.get("status") or {}).get("containerStatuses") or ()
+    first_waiting: Json = next(filter(None, map(waiting, containers)), {})
+    why = words(first_waiting) or "its readiness probe has not passed"
+    return "; ".join([why, *filter(None, map(_describe_exit, containers))])
 
 
-def _last_exit(container: Mapping[str, Any]) -> str | None:
+def _describe_exit(container: Mapping[str, Any]) -> str | None:
     """Describe the last exit of a container that is not ready, with its termination message."""
-    state = container.get("state") or {}
-    last_state = container.get("lastState") or {}
-    ended = state.get("terminated") or last_state.get("terminated")
+    ended = last_exit(container)
     if not ended or container.get("ready"):
         return None
     if ended.get("reason") == "OOMKilled":
         return f"{container['name']} was killed at its memory limit (OOMKilled), so raise that"
-    words = (ended.get("message") or "").strip().splitlines()[-1:]
-    return ": ".join([f"{container['name']} exited with status {ended.get('exitCode')}", *words])
-
-
-def _waiting(containers: Iterable[Mapping[str, Any]]) -> str | None:
-    for container in containers:
-        waiting = (container.get("state") or {}).get("waiting")
-        if waiting:
-            return ": ".join(filter(None, (waiting.get("reason"), waiting.get("message"))))
-    return None
+    said = (ended.get("message") or "").strip().splitlines()[-1:]
+    return ": ".join([f"{container['name']} exited with status {ended.get('exitCode')}", *said])
 
 
 def serves_public_api(worker: Json) -> bool:

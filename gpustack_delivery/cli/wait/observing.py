@@ -23,6 +23,7 @@ from gpustack_delivery.api_types.resources import (
     Json,
     Resource,
 )
+from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.other_volumes import OtherVolumes
 from gpustack_delivery.decisions.pods.missing_paths import first_missing_path
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
@@ -45,6 +46,7 @@ from gpustack_delivery.errors import ForbiddenError, KubeError, UnreachableError
 from gpustack_delivery.kube.objects import (
     event_time,
     events_by_object,
+    get_artifact,
     get_or_none,
     last_event,
     last_message,
@@ -105,7 +107,7 @@ class Poller:
         self._last: list[Observation] = []
         self._others = OtherVolumes(kube)
         # Many Pods name one artifact; it is read once a poll.
-        self._artifact = cache(self._read_artifact)
+        self._artifact = cache(partial(get_artifact, kube, namespace=namespace))
         self._progress = cache(self._read_progress)
         self._warnings = cache(self._read_warnings)
 
@@ -263,12 +265,6 @@ class Poller:
         total = sum(total_bytes for _, total_bytes in readings)
         return Observation(name, state.stage, state.text, done, total)
 
-    def _read_artifact(self, name: str) -> ModelArtifact | None:
-        body = get_or_none(self._kube, MODEL_ARTIFACTS, name, self._namespace)
-        if body is None:
-            return None
-        return ModelArtifact.from_wire(body)
-
     def _read_progress(self, name: str) -> tuple[int, int]:
         """Return an artifact's downloaded bytes, averaged over downloading nodes, and its size.
 
@@ -290,5 +286,5 @@ class Poller:
         return 0, 0
 
 
-def _created_at(pod: Json) -> str:
-    return str(pod["metadata"].get("creationTimestamp", ""))  # always UTC, so the text sorts
+def _created_at(pod: Json) -> float:
+    return optional_time(pod["metadata"].get("creationTimestamp")) or 0.0

@@ -53,7 +53,7 @@ def with_resolved(
     status: ArtifactStatus, value: str, reason: str, message: str, now: float
 ) -> ArtifactStatus:
     """Return the status with this Resolved condition."""
-    return _with_condition(status, Condition(RESOLVED, value, reason, message), now)
+    return with_condition(status, Condition(RESOLVED, value, reason, message), now)
 
 
 def with_degraded(
@@ -74,13 +74,12 @@ def with_degraded(
     # The confirmation period of a refusal counts from the transition time, so a new reason must
     # reset that time even though Degraded stays True.
     restamp = stored is not None and (stored.reason != reason or _is_reached(status) != reached)
-    status = _with_condition(
+    status = with_condition(
         status, Condition(DEGRADED, value, reason, message), now, restamp=restamp
     )
     if hub is not None:
-        return _with_condition(status, hub, now)
-    others = tuple(one for one in status.conditions if one.type != HUB_UNREACHABLE)
-    return replace(status, conditions=others)
+        return with_condition(status, hub, now)
+    return without_condition(status, HUB_UNREACHABLE)
 
 
 def with_success(
@@ -121,9 +120,15 @@ def _is_reached(status: ArtifactStatus) -> bool:
     return hub is not None and hub.status == FALSE
 
 
-def _with_condition(
+def with_condition(
     status: ArtifactStatus, wanted: Condition, now: float, *, restamp: bool = False
 ) -> ArtifactStatus:
+    """Return the status with a condition, which is about the status' generation."""
     wanted = replace(wanted, observed_generation=status.observed_generation)
     conditions = assign(status.conditions, wanted, now=now, restamp=restamp)
     return replace(status, conditions=conditions)
+
+
+def without_condition(status: ArtifactStatus, kind: str) -> ArtifactStatus:
+    """Return the status without the condition of a type."""
+    return replace(status, conditions=tuple(one for one in status.conditions if one.type != kind))

@@ -16,6 +16,7 @@ from typing import Final
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.patterns import Patterns, pattern_for
+from gpustack_delivery.decisions.admission import MAX_PATTERN_LENGTH, MAX_PATTERNS
 from gpustack_delivery.decisions.artifacts.missing_shards import (
     SHARD,
     describe_missing_shards,
@@ -27,8 +28,6 @@ from gpustack_delivery.decisions.node.reporting import format_size
 
 _MAX_FILES: Final = 10_000  # comparing more would take the worker seconds
 _MIN_SAVED_BYTES: Final = 1 << 20
-_MAX_PATTERNS: Final = 32
-_MAX_PATTERN_LENGTH: Final = 256
 _MAX_ADVICE_LENGTH: Final = 600  # a warning or an Event is cut at about 1,000 characters
 _MAX_SIZE_RATIO: Final = 3  # one may have 32 bits a weight and the other 16, or no tied weights
 
@@ -295,8 +294,8 @@ def _in_artifact(kind: str, patterns: Iterable[str]) -> str:
 def _fit(patterns: Sequence[str]) -> bool:
     """Return whether file patterns are few and short enough for an artifact and for a warning."""
     return (
-        len(patterns) <= _MAX_PATTERNS
-        and all(len(pattern) <= _MAX_PATTERN_LENGTH for pattern in patterns)
+        len(patterns) <= MAX_PATTERNS
+        and all(len(pattern) <= MAX_PATTERN_LENGTH for pattern in patterns)
         and len(_flags("ignore", patterns)) <= _MAX_ADVICE_LENGTH
     )
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import CREDENTIAL_EXPIRING, ArtifactStatus
-from gpustack_delivery.api_types.conditions import TRUE, Condition, assign
+from gpustack_delivery.api_types.conditions import TRUE, Condition
 from gpustack_delivery.api_types.wire import format_time
+from gpustack_delivery.decisions.artifacts.artifact_conditions import (
+    with_condition,
+    without_condition,
+)
 
 _MIN_NOTICE_SECONDS: Final = 300.0
 _MAX_NOTICE_SECONDS: Final = 7 * 86400.0
@@ -36,13 +40,12 @@ def with_warning(
     Args:
         why: why the worker failed to renew the credential; None if the worker does not renew it.
     """
-    others = tuple(one for one in status.conditions if one.type != CREDENTIAL_EXPIRING)
     if expiry.at is None:
-        return replace(status, conditions=others), None
+        return without_condition(status, CREDENTIAL_EXPIRING), None
     left = expiry.at - now
     notice = min(max((expiry.at - expiry.seen_at) / 6, _MIN_NOTICE_SECONDS), _MAX_NOTICE_SECONDS)
     if left > notice:
-        return replace(status, conditions=others), left - notice
+        return without_condition(status, CREDENTIAL_EXPIRING), left - notice
     if left > 0:
         reason = "NotRenewed"
         verb = "expires"
@@ -54,6 +57,4 @@ def with_warning(
     advice = why or _RENEW
     message = f"the Secret's credential {verb} at {format_time(expiry.at)}; {advice}"
     warning = Condition(CREDENTIAL_EXPIRING, TRUE, reason, message)
-    warning = replace(warning, observed_generation=status.observed_generation)
-    conditions = assign(status.conditions, warning, now=now)
-    return replace(status, conditions=conditions), changes_in
+    return with_condition(status, warning, now), changes_in

@@ -15,7 +15,6 @@ from gpustack_delivery.api_types.artifact import (
     HUB_UNREACHABLE,
     ArtifactStatus,
     DigestSource,
-    NodeCounts,
 )
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, holds
 from gpustack_delivery.decisions.artifacts.artifact_conditions import with_degraded
@@ -53,7 +52,7 @@ def due(status: ArtifactStatus, planned: float, asked_at: float) -> float:
 
     That is `planned`, or sooner if the hub is unreachable and a node's download has failed.
     """
-    if not (_counts(status).failed and _is_hub_unreachable(status)):
+    if not (status.nodes.failed and _is_hub_unreachable(status)):
         return planned
     pause = max(_SHORTEST_SECONDS, min(_age(status, asked_at) / 10, _LONGEST_NEEDED_SECONDS))
     return min(planned, asked_at + pause)
@@ -73,7 +72,7 @@ def with_hub_unreachable(status: ArtifactStatus, now: float) -> ArtifactStatus:
     The contract requires a new fallback to be healthy. It therefore becomes Degraded only after a
     node has tried to download the model, or after `QUIET_SECONDS`.
     """
-    nodes = _counts(status)
+    nodes = status.nodes
     missed = nodes.failed or nodes.downloading or _age(status, now) >= QUIET_SECONDS
     if missed and not nodes.ready:
         reason = ResolutionReason.SOURCE_UNAVAILABLE
@@ -87,10 +86,6 @@ def _is_hub_unreachable(status: ArtifactStatus) -> bool:
     Any other failure sets Degraded without setting HubUnreachable=True.
     """
     return not holds(status.conditions, DEGRADED) or holds(status.conditions, HUB_UNREACHABLE)
-
-
-def _counts(status: ArtifactStatus) -> NodeCounts:
-    return status.nodes or NodeCounts()
 
 
 def _age(status: ArtifactStatus, now: float) -> float:

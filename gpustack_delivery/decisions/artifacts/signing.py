@@ -20,9 +20,13 @@ from gpustack_delivery.api_types.artifact import (
     ModelArtifact,
     signed_condition,
 )
-from gpustack_delivery.api_types.conditions import assign, holds
+from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.sources import RemoteSource
-from gpustack_delivery.decisions.artifacts.artifact_conditions import with_revocation
+from gpustack_delivery.decisions.artifacts.artifact_conditions import (
+    with_condition,
+    with_revocation,
+    without_condition,
+)
 from gpustack_delivery.decisions.artifacts.outcomes import Outcome, ResolvedRevision, StepFailure
 from gpustack_delivery.decisions.artifacts.resolution import (
     Conclusion,
@@ -93,9 +97,7 @@ def conclude(
     if isinstance(outcome, ResolvedRevision) and outcome.manifest_digest == status.digest:
         signers += [one for one in outcome.signers if one not in signers]
     status = _with_signers(status, _signers_to_record(signers, requirement), now)
-    failure = None
-    if isinstance(outcome, StepFailure):
-        failure = outcome
+    failure = outcome if isinstance(outcome, StepFailure) else None
     unsigned = failure is not None and failure.reason is ResolutionReason.NOT_SIGNED
     if not unsigned and (is_met(requirement, status) or not status.is_resolved):
         return replace(conclusion, status=status)
@@ -165,7 +167,5 @@ def _signers(status: ArtifactStatus) -> list[str]:
 def _with_signers(status: ArtifactStatus, signers: list[str], now: float) -> ArtifactStatus:
     status = replace(status, signers=tuple(signers))
     if not signers:
-        others = tuple(one for one in status.conditions if one.type != SIGNED)
-        return replace(status, conditions=others)
-    signed = replace(signed_condition(signers), observed_generation=status.observed_generation)
-    return replace(status, conditions=assign(status.conditions, signed, now=now))
+        return without_condition(status, SIGNED)
+    return with_condition(status, signed_condition(signers), now)

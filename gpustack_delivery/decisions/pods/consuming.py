@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ClaimSource, ImageSource, ModelArtifact
-from gpustack_delivery.api_types.metadata import Metadata, OwnerReference
+from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import PODS, Json, Resource
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.pods.preference import PREFERRED, prefer
@@ -47,11 +47,11 @@ class MountedArtifact:
     artifact: ModelArtifact
 
     @property
-    def digest(self) -> str:
-        """Return the digest that the node plugin delivers, "" if it delivers nothing."""
+    def digest(self) -> str | None:
+        """Return the digest that the node plugin delivers, None if it delivers nothing."""
         if isinstance(self.artifact.spec.source, RemoteSource):
             return self.artifact.status.digest
-        return ""
+        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,13 +123,6 @@ def render(
         hostnames: the hosts to prefer, by digest.
     """
     given = template.get("metadata") or {}
-    reference = OwnerReference(
-        owner.resource.api_version,
-        owner.resource.kind,
-        owner.metadata.name,
-        owner.metadata.uid,
-        controller=True,
-    )
     annotations = given.get("annotations") or {}
     spec = copy.deepcopy(template.get("spec") or {})
     spec["volumes"] = [
@@ -147,14 +140,13 @@ def render(
     labels.update(given.get("labels") or {})
     labels[CONSUMER_LABEL] = owner.resource.plural
     return {
-        "apiVersion": PODS.api_version,
-        "kind": PODS.kind,
+        **PODS.type_meta,
         "metadata": {
             "name": name,
             "namespace": owner.metadata.namespace,
             "labels": labels,
             "annotations": dict(annotations),
-            "ownerReferences": [reference.to_wire()],
+            "ownerReferences": [owner.metadata.as_controller(owner.resource)],
         },
         "spec": spec,
     }

@@ -8,11 +8,11 @@ Both are recognized by the text of the error.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple
 
 from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.decisions.pods.status import containers_with_status, last_exit, waiting
 from gpustack_delivery.decisions.pods.volumes import model_volume_names
 
 NEVER_RAN: Final = frozenset({"StartError", "ContainerCannotRun"})  # containerd's, and Docker's
@@ -26,24 +26,13 @@ class MissingPath(NamedTuple):
     remedy: str
 
 
-def containers_with_status(pod: Json) -> Iterator[tuple[Json, Json]]:
-    """Yield each container that has a status, with that status, in the order of their start."""
-    for kind in ("initContainer", "container"):
-        listed = (pod.get("status") or {}).get(f"{kind}Statuses") or ()
-        statuses = {one["name"]: one for one in listed}
-        for container in pod["spec"].get(f"{kind}s") or ():
-            if container["name"] in statuses:
-                yield container, statuses[container["name"]]
-
-
 def first_missing_path(pod: Json) -> MissingPath | None:
     """Return the missing path that keeps one of a Pod's containers from running, or None."""
     for container, status in containers_with_status(pod):
-        state = status.get("state") or {}
-        if "running" in state:
+        if "running" in (status.get("state") or {}):
             continue
-        ended = state.get("terminated") or (status.get("lastState") or {}).get("terminated") or {}
-        error = (state.get("waiting") or {}).get("message", "")
+        ended = last_exit(status)
+        error = waiting(status).get("message", "")
         if ended.get("reason") in NEVER_RAN:  # otherwise the message is the program's own output
             error += f" {ended.get('message', '')}"
         found = missing_path(pod, container, error)

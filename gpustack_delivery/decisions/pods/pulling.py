@@ -15,6 +15,8 @@ from typing import Any, Final, Self
 from gpustack_delivery.api_types.metadata import Metadata, OwnerReference
 from gpustack_delivery.api_types.resources import PODS, Json
 from gpustack_delivery.api_types.wire import present
+from gpustack_delivery.decisions.pods.rendering import NO_SIDECAR, NOBODY, RESTRICTED
+from gpustack_delivery.decisions.pods.status import words
 from gpustack_delivery.decisions.pods.volumes import (
     VolumeAttributes,
     used_model_volumes,
@@ -25,7 +27,6 @@ PULL_EARLY_LABEL: Final = "worker.gpustack.ai/pull-early"
 """With the value `true`, a Pod asks to have its images pulled while its model downloads."""
 PULL_POD_LABEL: Final = "worker.gpustack.ai/pull-pod"
 _CONTAINER_PREFIX: Final = "image-"
-_NOBODY: Final = 65534
 # The fields that decide where and how an image is pulled. The priority is not copied, so that a
 # pull Pod preempts nothing. Nor are the labels, so that no Service or queue treats it as a replica.
 _COPIED: Final = (
@@ -35,11 +36,7 @@ _COPIED: Final = (
     "serviceAccountName",
     "runtimeClassName",
 )
-_ANNOTATIONS: Final = {
-    "sidecar.istio.io/inject": "false",
-    "linkerd.io/inject": "disabled",
-    "cluster-autoscaler.kubernetes.io/safe-to-evict": "true",
-}
+_ANNOTATIONS: Final = NO_SIDECAR | {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
 _STILL_PULLING: Final = frozenset({"", "ContainerCreating", "PodInitializing"})
 _PAST_THE_PULL: Final = ("CreateContainer", "RunContainer")
 
@@ -72,16 +69,14 @@ class StartingPod:
     def pull_pod(self) -> Json:
         """Return the Pod that pre-pulls this Pod's images. Its fixed name prevents a second one."""
         own = self.metadata
-        owner = OwnerReference(PODS.api_version, PODS.kind, own.name, own.uid, controller=True)
         return {
-            "apiVersion": PODS.api_version,
-            "kind": PODS.kind,
+            **PODS.type_meta,
             "metadata": {
                 "name": f"{own.name[:230].rstrip('-.')}-pull-{own.uid[-8:].lstrip('-')}",
                 "namespace": own.namespace,
                 "labels": {PULL_POD_LABEL: "true"},
                 "annotations": dict(_ANNOTATIONS),
-                "ownerReferences": [owner.to_wire()],
+                "ownerReferences": [own.as_controller(PODS)],
             },
             "spec": self.pull_spec,
         }
@@ -103,7 +98,7 @@ class PullPod:
         status = body.get("status") or {}
         owner = next((one for one in metadata.owners if one.kind == PODS.kind), None)
         if status.get("phase") == "Failed" and status.get("reason"):  # rejected or evicted
-            return cls(metadata, owner, done=True, failure=_because(status))
+            return cls(metadata, owner, done=True, failure=words(status))
         states = [
             one.get("state") or {"waiting": {}}
             for one in status.get("containerStatuses") or ()
@@ -114,12 +109,8 @@ class PullPod:
             return cls(metadata, owner, done=False)
         for state in waiting:
             if not state["reason"].startswith(_PAST_THE_PULL):
-                return cls(metadata, owner, done=True, failure=_because(state))
+                return cls(metadata, owner, done=True, failure=words(state))
         return cls(metadata, owner, done=True)
-
-
-def _because(state: Mapping[str, Any]) -> str:
-    return ": ".join(filter(None, (state["reason"], state.get("message"))))
 
 
 def _containers(spec: Mapping[str, Any]) -> list[Json]:
@@ -140,7 +131,7 @@ def _user_id(spec: Mapping[str, Any], containers: list[Json]) -> int:
         user: int | None = (part.get("securityContext") or {}).get("runAsUser")
         if user:
             return user
-    return _NOBODY
+    return NOBODY
 
 
 def _pull_spec(spec: Mapping[str, Any], containers: list[Json]) -> Json:
@@ -166,10 +157,6 @@ def _pulling(number: int, container: Json) -> Json:
         "name": f"{_CONTAINER_PREFIX}{number}",
         "image": container["image"],
         "command": ["/dev/null"],
-        "securityContext": {
-            "allowPrivilegeEscalation": False,
-            "capabilities": {"drop": ["ALL"]},
-            "readOnlyRootFilesystem": True,
-        },
+        "securityContext": dict(RESTRICTED),
         "resources": {"requests": resources, "limits": resources | {"cpu": "100m"}},
     }

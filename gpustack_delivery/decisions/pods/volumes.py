@@ -24,6 +24,7 @@ from gpustack_delivery.api_types.manifest import is_digest
 from gpustack_delivery.api_types.resources import DRIVER_NAME
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.messages import abbreviate
+from gpustack_delivery.decisions.pods.status import condition, phase
 
 ATTRIBUTE_NAME: Final = "artifactName"
 ATTRIBUTE_LAYOUT: Final = "layout"
@@ -120,11 +121,8 @@ def model_volume_names(pod: Mapping[str, Any]) -> set[str]:
 
 def volumes_are_mounted(pod: Mapping[str, Any]) -> bool:
     """Return whether a Pod is running or has its sandbox, which kubelet creates after mounting."""
-    status = pod.get("status") or {}
-    conditions = {one["type"]: one["status"] for one in status.get("conditions") or ()}
-    has_sandbox = conditions.get("PodReadyToStartContainers") == "True"
-    phase = status.get("phase")
-    return phase == "Running" or (phase == "Pending" and has_sandbox)
+    has_sandbox = condition(pod, "PodReadyToStartContainers").get("status") == "True"
+    return phase(pod) == "Running" or (phase(pod) == "Pending" and has_sandbox)
 
 
 def _ours(volumes: Iterable[Mapping[str, Any]]) -> Iterator[VolumeAttributes]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final
 
 from gpustack_delivery.api_types.node_store import SourceAccess, ca_bundle_of
@@ -29,7 +29,7 @@ class Connections(Reconciler):
     """
 
     def __init__(self, context: ControllerContext, on_change: Callable[[], None]) -> None:
-        super().__init__(context, "connections", threads=1)
+        super().__init__(context, "connections", threads=1, initial_keys=lambda: [_KEY])
         self._on_change = on_change
         self.ca_bundle = ("", "")
         """The name and the content of the bundle that was read last."""
@@ -46,12 +46,9 @@ class Connections(Reconciler):
             return None
         return fingerprint(_endpoint(access, source), values, ca_pem, self._variables, self._salt)
 
-    def _initial_keys(self) -> Iterable[Key]:
-        return [_KEY]
-
     def _reconcile(self, _key: Key) -> float | None:
         if self._salt is None:
-            self._salt = own_uid(self._kube)
+            self._salt = own_uid(self._kube) or ""
             self._on_change()
         name = source_access(self._settings.values()).ca_bundle_config_map
         config_map = None

@@ -29,10 +29,10 @@ Raises UnreachableError at the group's deadline.
 
 
 class Lookups:
-    """Runs the API reads of all admission reviews on a bounded number of threads; thread-safe.
+    """What the API reads of all admission reviews share: a client, and a bounded number of threads.
 
-    The condition `_changed` guards `_free` and `_change_count`. It is notified when a lookup ends
-    and when `notify_change` is called.
+    The condition `changed` guards `free` and `change_count`. It is notified when a lookup ends and
+    when `notify_change` is called.
 
     Args:
         kube: a client with a short timeout, so that threads are freed soon.
@@ -40,106 +40,87 @@ class Lookups:
     """
 
     def __init__(self, kube: Kube, clock: Clock, at_once: int = MAX_CONCURRENCY) -> None:
-        self._kube = kube
-        self._clock = clock
-        self._changed = threading.Condition()
-        self._free = at_once
-        self._change_count = 0
+        self.kube = kube
+        self.clock = clock
+        self.changed = threading.Condition()
+        self.free = at_once
+        self.change_count = 0
 
     def open(self, seconds: float) -> LookupGroup:
         """Return a group for one review's API reads, which share a deadline `seconds` from now."""
-        return LookupGroup(self, self._clock.monotonic() + seconds)
-
-    def submit(self, lookup: Callable[[Kube], T], deadline: float) -> PendingResult[T]:
-        """Start a lookup on a new thread once a slot is free.
-
-        Raises:
-            UnreachableError: no thread was available before the deadline.
-        """
-        with self._changed:
-            self._until(lambda: self._free > 0, deadline, _OVERLOADED)
-            self._free -= 1
-        future: Future[T] = Future()
-
-        def run() -> None:
-            try:
-                future.set_result(lookup(self._kube))
-            except Exception as error:  # noqa: BLE001 - raised again in the waiting thread
-                future.set_exception(error)
-            self._release()
-
-        def result() -> T:
-            with self._changed:
-                self._until(future.done, deadline, _TIMED_OUT)
-            return future.result()
-
-        try:
-            threading.Thread(target=run, name="look-up", daemon=True).start()
-        except RuntimeError:  # the system has no thread left
-            self._release()
-            raise UnreachableError(_OVERLOADED) from None
-        return result
-
-    @property
-    def change_count(self) -> int:
-        """How often `notify_change` was called."""
-        return self._change_count
+        return LookupGroup(self, self.clock.monotonic() + seconds)
 
     def notify_change(self) -> None:
         """Wake the reviews that are in `wait_for_change`."""
-        with self._changed:
-            self._change_count += 1
-            self._changed.notify_all()
+        with self.changed:
+            self.change_count += 1
+            self.changed.notify_all()
 
-    def wait_for_change(self, seconds: float, known: int, deadline: float, message: str) -> None:
-        """Wait until `change_count` differs from `known`, for at most `seconds`.
-
-        Raises:
-            UnreachableError: the deadline came first.
-        """
-        wake_at = self._clock.monotonic() + seconds
-        with self._changed:
-            self._until(
-                lambda: self._change_count != known or self._clock.monotonic() >= wake_at,
-                min(wake_at, deadline),
-                message,
-            )
-
-    def _release(self) -> None:
-        with self._changed:
-            self._free += 1
-            self._changed.notify_all()
-
-    def _until(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
-        if not wait_until(self._clock, self._changed, ready, deadline):
-            raise UnreachableError(message)
+    def release(self) -> None:
+        """Free the slot of a lookup that has ended."""
+        with self.changed:
+            self.free += 1
+            self.changed.notify_all()
 
 
 class LookupGroup:
     """The concurrent API reads of one admission review, which share a deadline."""
 
-    def __init__(self, lookups: Lookups, deadline: float) -> None:
-        self._lookups = lookups
+    def __init__(self, shared: Lookups, deadline: float) -> None:
+        self._shared = shared
         self._deadline = deadline
 
     def submit(self, lookup: Callable[[Kube], T]) -> PendingResult[T]:
-        """Start a lookup; call the returned function for its result."""
-        return self._lookups.submit(lookup, self._deadline)
+        """Start a lookup on a new thread once a slot is free; call the result to wait for it.
+
+        Raises:
+            UnreachableError: no thread was available before the deadline.
+        """
+        shared = self._shared
+        with shared.changed:
+            self._until(lambda: shared.free > 0, self._deadline, _OVERLOADED)
+            shared.free -= 1
+        future: Future[T] = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(lookup(shared.kube))
+            except Exception as error:  # noqa: BLE001 - raised again in the waiting thread
+                future.set_exception(error)
+            shared.release()
+
+        def result() -> T:
+            with shared.changed:
+                self._until(future.done, self._deadline, _TIMED_OUT)
+            return future.result()
+
+        try:
+            threading.Thread(target=run, name="look-up", daemon=True).start()
+        except RuntimeError:  # the system has no thread left
+            shared.release()
+            raise UnreachableError(_OVERLOADED) from None
+        return result
 
     @property
     def change_count(self) -> int:
         """The number of change notifications so far; pass it to `wait_for_change` as `known`."""
-        return self._lookups.change_count
+        return self._shared.change_count
 
     def wait_for_change(self, seconds: float, known: int, message: str) -> None:
-        """Wait until `Lookups.notify_change` reports a changed object, before repeating a read.
-
-        Args:
-            seconds: the longest wait.
-            known: `change_count` before the last lookup.
-            message: the error message if the deadline passes.
+        """Wait until `change_count` differs from `known`, for at most `seconds`.
 
         Raises:
-            UnreachableError: the deadline passed.
+            UnreachableError: with this message, if the deadline came first.
         """
-        self._lookups.wait_for_change(seconds, known, self._deadline, message)
+        clock = self._shared.clock
+        wake_at = clock.monotonic() + seconds
+        with self._shared.changed:
+            self._until(
+                lambda: self.change_count != known or clock.monotonic() >= wake_at,
+                min(wake_at, self._deadline),
+                message,
+            )
+
+    def _until(self, ready: Callable[[], bool], deadline: float, message: str) -> None:
+        if not wait_until(self._shared.clock, self._shared.changed, ready, deadline):
+            raise UnreachableError(message)

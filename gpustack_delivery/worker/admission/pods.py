@@ -10,15 +10,13 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.node_store import NodeModelStore
 from gpustack_delivery.api_types.resources import (
     CLAIMS,
     CSI_NODES,
-    MODEL_ARTIFACTS,
     NODE_MODEL_STORES,
     Json,
 )
@@ -37,7 +35,7 @@ from gpustack_delivery.decisions.pods.preference import (
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
 from gpustack_delivery.errors import NotFoundError
 from gpustack_delivery.kube.informer import Informer
-from gpustack_delivery.kube.objects import get_or_none, list_all
+from gpustack_delivery.kube.objects import get_artifact, list_all
 from gpustack_delivery.ports import Clock, Kube, ListSelection
 from gpustack_delivery.worker.admission.lookups import LookupGroup
 from gpustack_delivery.worker.admission.reviews import DeniedError, Review
@@ -108,14 +106,9 @@ def _source_of(
         found = list_all(kube, CLAIMS, namespace, field_selector=f"metadata.name={claim}")
         if any(not Metadata.from_wire(body).terminating for body in found):
             return None
-        return inline_source(wanted, _artifact(kube, wanted.artifact, namespace), namespace)
+        return inline_source(wanted, get_artifact(kube, wanted.artifact, namespace), namespace)
 
     return lookup
-
-
-def _artifact(kube: Kube, name: str, namespace: str) -> ModelArtifact | None:
-    body = get_or_none(kube, MODEL_ARTIFACTS, name, namespace)
-    return ModelArtifact.from_wire(body) if body else None
 
 
 def _has_karpenter(kube: Kube) -> bool:
@@ -143,17 +136,16 @@ class WarmNodes:
             ListSelection(NODE_MODEL_STORES),
             lambda body: usable_copies(NodeModelStore.from_wire(body)),
         )
-        self._own: tuple[Informer[Any], ...] = (self._drivers, self._copies)
 
     def start(self) -> None:
         """Start this object's own informers; the caller starts the node informer."""
-        for informer in self._own:
-            informer.start()
+        self._drivers.start()
+        self._copies.start()
 
     def stop(self) -> None:
         """Stop this object's own informers."""
-        for informer in self._own:
-            informer.stop()
+        self._drivers.stop()
+        self._copies.stop()
 
     def prefer(self, review: Review, lookups: LookupGroup) -> list[Json]:
         """Return the patch that makes a Pod prefer the nodes that hold its models.
@@ -176,7 +168,7 @@ class WarmNodes:
                 return []
         names = dict.fromkeys(one.artifact for one in used_model_volumes(review.new))
         pending = [
-            lookups.submit(partial(_artifact, name=name, namespace=review.namespace))
+            lookups.submit(partial(get_artifact, name=name, namespace=review.namespace))
             for name in names
             if not object_name_problem(name)
         ]

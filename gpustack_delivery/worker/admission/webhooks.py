@@ -19,9 +19,8 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, TypeAlias
 
-from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.metadata import Metadata
-from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, PODS, Json
+from gpustack_delivery.api_types.resources import PODS, Json
 from gpustack_delivery.decisions.admission import (
     BoundPod,
     Denial,
@@ -42,7 +41,7 @@ from gpustack_delivery.decisions.pods.completing import (
 )
 from gpustack_delivery.errors import KubeError
 from gpustack_delivery.httpd import Request, Response
-from gpustack_delivery.kube.objects import get_or_none
+from gpustack_delivery.kube.objects import get_artifact, get_or_none
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.worker.admission.deletions import deletion_warnings
 from gpustack_delivery.worker.admission.lookups import LookupGroup, Lookups, PendingResult
@@ -110,9 +109,7 @@ class Webhooks:
             ),
             ("nodemodelstores/status", "UPDATE"): self._store_status_denials,
             ("modelstorebindings", "CREATE"): prefetch_admission.validate_new_binding,
-            ("modelstorebindings", "UPDATE"): lambda review, _: (
-                prefetch_admission.validate_binding_update(review.old_spec, review.new_spec)
-            ),
+            ("modelstorebindings", "UPDATE"): prefetch_admission.validate_changed_binding,
             ("modelprefetches", "CREATE"): prefetch_admission.validate_prefetch,
             ("modelprefetches", "UPDATE"): prefetch_admission.validate_prefetch,
         }
@@ -120,13 +117,13 @@ class Webhooks:
     def handle(self, request: Request) -> Response:
         """Handle one request to a path that begins with one of `ROUTES`."""
         if request.method != "POST":
-            return _plain(405, "webhooks are called with POST", [("Allow", "POST")])
+            return Response.text(405, "webhooks are called with POST", ("Allow", "POST"))
         try:
             review = Review.from_wire(json.loads(request.body))
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
             if type(error) is ValueError:
-                return _plain(400, str(error))
-            return _plain(400, "invalid AdmissionReview")
+                return Response.text(400, str(error))
+            return Response.text(400, "invalid AdmissionReview")
         lookups = self._lookups.open(response_timeout_seconds(request.query))
         route = request.path.split("/")[1]
         if route == "validate":
@@ -250,9 +247,7 @@ def _start_completion(
         return lambda: denial
 
     def lookup(kube: Kube) -> list[Json] | Denial:
-        body = get_or_none(kube, MODEL_ARTIFACTS, volume.artifact, namespace)
-        artifact = ModelArtifact.from_wire(body) if body else None
-        return complete(volume, artifact, namespace)
+        return complete(volume, get_artifact(kube, volume.artifact, namespace), namespace)
 
     return lookups.submit(lookup)
 
@@ -305,8 +300,3 @@ def _review_response(review: Review, verdict: Json) -> Response:
         "response": {"uid": review.uid} | verdict,
     }
     return Response(200, [("Content-Type", "application/json")], json.dumps(body).encode())
-
-
-def _plain(code: int, message: str, headers: list[tuple[str, str]] | None = None) -> Response:
-    content = [("Content-Type", "text/plain; charset=utf-8"), *(headers or [])]
-    return Response(code, content, f"{message}\n".encode())

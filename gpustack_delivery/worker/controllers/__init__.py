@@ -8,7 +8,7 @@ asks a function in `decisions` what should be, and writes the difference to the 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -44,11 +44,19 @@ class Reconciler(ABC):
 
     Args:
         name: the controller's name in metrics and logs.
+        initial_keys: returns the keys to reconcile at the start, besides those that are enqueued.
     """
 
     def __init__(
-        self, context: ControllerContext, name: str, *, threads: int, spare_threads: int = 0
+        self,
+        context: ControllerContext,
+        name: str,
+        *,
+        threads: int,
+        spare_threads: int = 0,
+        initial_keys: Callable[[], Iterable[Key]] = tuple,
     ) -> None:
+        self._initial_keys = initial_keys
         self._kube = context.kube
         self._clock = context.clock
         self._observer = context.observer
@@ -71,10 +79,6 @@ class Reconciler(ABC):
     def stop(self) -> None:
         """Stop, and wait for running reconciles."""
         self._controller.stop()
-
-    def _initial_keys(self) -> Iterable[Key]:
-        """Return the keys to reconcile at the start, besides those that are enqueued already."""
-        return ()
 
     @abstractmethod
     def _reconcile(self, key: Key) -> float | None:

@@ -8,7 +8,7 @@ configuration is ignored.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final
 
 from gpustack_delivery.api_types.resources import (
@@ -17,8 +17,9 @@ from gpustack_delivery.api_types.resources import (
     Json,
     Resource,
 )
-from gpustack_delivery.errors import ConflictError, NotFoundError
+from gpustack_delivery.errors import ConflictError
 from gpustack_delivery.kube.informer import Key
+from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.worker.certificates import bundle_with
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
@@ -58,9 +59,8 @@ def inject_ca_into_webhooks(kube: Kube, name: str, ca_pem: str, of_pods: str = "
 
 def inject_ca(kube: Kube, resource: Resource, name: str, ca_pem: str) -> None:
     """Add a CA to each `caBundle` of a webhook configuration, if it exists and lacks the CA."""
-    try:
-        configuration = kube.get(resource, name)
-    except NotFoundError:
+    configuration = get_or_none(kube, resource, name)
+    if configuration is None:
         return
     webhooks = configuration.get("webhooks") or []
     updated = [
@@ -84,12 +84,8 @@ class CaBundleWriter(Reconciler):
     def __init__(
         self, context: ControllerContext, name: str, ca_pem: Callable[[], str], of_pods: str = ""
     ) -> None:
-        super().__init__(context, "trust", threads=1)
-        self._keys = _keys(name, of_pods)
+        super().__init__(context, "trust", threads=1, initial_keys=lambda: _keys(name, of_pods))
         self._ca_pem = ca_pem
-
-    def _initial_keys(self) -> Iterable[Key]:
-        return self._keys
 
     def _reconcile(self, key: Key) -> float | None:
         plural, name = key

@@ -8,21 +8,21 @@ containers runs nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Final
 
 from gpustack_delivery.api_types.artifact import RESOLVED, ModelArtifact
 from gpustack_delivery.api_types.conditions import FALSE, find
 from gpustack_delivery.api_types.consumers import (
-    INSTANCES,
     MODEL_DEPLOYMENTS,
+    Instance,
+    ModelDeployment,
     ModelVolume,
 )
 from gpustack_delivery.api_types.metadata import Metadata
-from gpustack_delivery.api_types.resources import PODS, Json
+from gpustack_delivery.api_types.resources import PODS, Json, Resource
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.pods.consuming import (
     MountedArtifact,
@@ -39,10 +39,9 @@ from gpustack_delivery.errors import (
     InvalidError,
     NotFoundError,
 )
-from gpustack_delivery.kube.controller import Controller
-from gpustack_delivery.kube.events import WARNING, EventRecorder
-from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.worker.controllers import ControllerContext
+from gpustack_delivery.kube.events import WARNING
+from gpustack_delivery.kube.informer import Informer, Key
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.informers import ConsumerPod
 
 _THREADS: Final = 2
@@ -60,41 +59,27 @@ class _Plan:
     is_deployment: bool
 
 
-class Consumers:
-    """The controllers of ModelDeployments and Instances."""
+class Consumers(Reconciler):
+    """The controller of ModelDeployments or of Instances; keys are namespace and name."""
 
-    def __init__(self, context: ControllerContext) -> None:
-        self._kube = context.kube
-        self._events = EventRecorder(context.kube, context.clock)
+    def __init__(self, context: ControllerContext, resource: Resource) -> None:
         informers = context.informers
-        self._informers = informers
-        self._settings = context.settings
-        make = partial(Controller, clock=context.clock, observer=context.observer, threads=_THREADS)
-        self._deployments = make("deployments", self._reconcile_deployment)
-        self._instances = make("instances", self._reconcile_instance)
-        informers.deployments.subscribe(lambda key, _old, _new: self._deployments.enqueue(key))
-        informers.instances.subscribe(lambda key, _old, _new: self._instances.enqueue(key))
+        self._resource = resource
+        self._consumers: Informer[ModelDeployment] | Informer[Instance]
+        if resource == MODEL_DEPLOYMENTS:
+            name, self._consumers = "deployments", informers.deployments
+        else:
+            name, self._consumers = "instances", informers.instances
+        super().__init__(context, name, threads=_THREADS, initial_keys=self._consumers.items)
+        self._consumers.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
         informers.consumer_pods.subscribe(self._pod_changed)
         informers.artifacts.subscribe(self._artifact_changed)
-
-    def start(self) -> None:
-        """Start reconciling; the informers must be synced."""
-        self._deployments.start(self._informers.deployments.items())
-        self._instances.start(self._informers.instances.items())
-
-    def stop(self) -> None:
-        """Stop, and wait for running reconciles."""
-        self._deployments.stop()
-        self._instances.stop()
 
     def _pod_changed(self, _key: Key, old: ConsumerPod | None, new: ConsumerPod | None) -> None:
         for pod in filter(None, (old, new)):
             for owner in pod.metadata.owners:
-                key = (pod.metadata.namespace, owner.name)
-                if owner.kind == MODEL_DEPLOYMENTS.kind:
-                    self._deployments.enqueue(key)
-                elif owner.kind == INSTANCES.kind:
-                    self._instances.enqueue(key)
+                if owner.kind == self._resource.kind:
+                    self._controller.enqueue((pod.metadata.namespace, owner.name))
 
     def _artifact_changed(
         self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
@@ -102,50 +87,22 @@ class Consumers:
         if new is None or (old is not None and _resolution(old) == _resolution(new)):
             return
         namespace, name = key
-        for dependent, deployment in self._informers.deployments.items().items():
-            if dependent[0] == namespace and name in deployment.artifact_names:
-                self._deployments.enqueue(dependent)
-        for dependent, instance in self._informers.instances.items().items():
-            if dependent[0] == namespace and name in instance.artifact_names:
-                self._instances.enqueue(dependent)
+        for dependent, consumer in self._consumers.items().items():
+            if dependent[0] == namespace and name in consumer.artifact_names:
+                self._controller.enqueue(dependent)
 
-    def _reconcile_deployment(self, key: Key) -> float | None:
+    def _reconcile(self, key: Key) -> float | None:
         namespace, name = key
-        found = self._informers.deployments.get(name, namespace)
+        found = self._consumers.get(name, namespace)
         if found is None or found.metadata.terminating:
             return None
-        owner = PodOwner(MODEL_DEPLOYMENTS, found.metadata)
-        if self._is_malformed(owner, (role.template for role in found.roles)):
-            return None
-        templates = {}
-        for role in found.roles:
-            if _has_containers(role.template):
-                for number in range(role.replicas):
-                    templates[f"{name}-{role.name}-{number}"] = role.template
-        volumes = []
-        if found.artifact_name:
-            volumes.append(ModelVolume(_VOLUME, found.mount_path, found.artifact_name))
-        return self._sync_pods(_Plan(owner, templates, volumes, is_deployment=True))
-
-    def _reconcile_instance(self, key: Key) -> float | None:
-        namespace, name = key
-        found = self._informers.instances.get(name, namespace)
-        if found is None or found.metadata.terminating:
-            return None
-        owner = PodOwner(INSTANCES, found.metadata)
-        if self._is_malformed(owner, [found.template]):
-            return None
-        templates = {}
-        if _has_containers(found.template):
-            templates[name] = found.template
-        return self._sync_pods(_Plan(owner, templates, found.volumes, is_deployment=False))
-
-    def _is_malformed(self, owner: PodOwner, templates: Iterable[Json]) -> bool:
-        """Return whether a Pod template is invalid, and if so record an Event on its owner."""
-        problem = _first_problem(list(templates))
+        owner = PodOwner(self._resource, found.metadata)
+        parts = found.roles if isinstance(found, ModelDeployment) else [found]
+        problem = _first_problem([part.template for part in parts])
         if problem:
             self._warn(owner, "InvalidTemplate", problem)
-        return bool(problem)
+            return None
+        return self._sync_pods(_plan(owner, found))
 
     def _sync_pods(self, plan: _Plan) -> float | None:
         """Create missing Pods, and delete surplus ones and a ModelDeployment's finished ones."""
@@ -227,6 +184,23 @@ class Consumers:
                 named = [node for node in nodes if HOSTNAME in labels.get(node, {})]
                 hostnames[mount.digest] = [labels[node][HOSTNAME] for node in named]
         return hostnames
+
+
+def _plan(owner: PodOwner, consumer: ModelDeployment | Instance) -> _Plan:
+    name = consumer.metadata.name
+    if isinstance(consumer, Instance):
+        templates = {name: consumer.template} if _has_containers(consumer.template) else {}
+        return _Plan(owner, templates, consumer.volumes, is_deployment=False)
+    templates = {
+        f"{name}-{role.name}-{number}": role.template
+        for role in consumer.roles
+        if _has_containers(role.template)
+        for number in range(role.replicas)
+    }
+    volumes = []
+    if consumer.artifact_name:
+        volumes.append(ModelVolume(_VOLUME, consumer.mount_path, consumer.artifact_name))
+    return _Plan(owner, templates, volumes, is_deployment=True)
 
 
 def _first_problem(templates: Sequence[Json]) -> str | None:

@@ -82,7 +82,7 @@ class RoleKeys(Reconciler):
     def __init__(
         self, context: ControllerContext, clients: SourceClients, *, username: str
     ) -> None:
-        super().__init__(context, "role-keys", threads=4)
+        super().__init__(context, "role-keys", threads=4, initial_keys=self._role_secrets)
         self._username = username
         self._clients = clients
         self._timeouts = SourceTimeouts(self._clock)
@@ -90,7 +90,7 @@ class RoleKeys(Reconciler):
         self._issued: dict[Key, tuple[bytes, RoleRequest]] = {}  # with a hash of the last keys
         self._informers.secrets.subscribe(self._secret_changed)
 
-    def _initial_keys(self) -> Iterable[Key]:
+    def _role_secrets(self) -> Iterable[Key]:
         secrets = self._informers.secrets.items()
         return (key for key, one in secrets.items() if one.role)
 

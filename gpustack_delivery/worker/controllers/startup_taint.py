@@ -7,7 +7,6 @@ otherwise kubelet's mount backoff would delay the Pod.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
 
 from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.node_store import READY
@@ -22,14 +21,11 @@ class StartupTaint(Reconciler):
     """Removes a startup taint from each node once its plugin is registered and ready."""
 
     def __init__(self, context: ControllerContext, taint: str) -> None:
-        super().__init__(context, "startup-taint", threads=1)
         informers = context.informers
+        super().__init__(context, "startup-taint", threads=1, initial_keys=informers.nodes.items)
         self._taint = taint
         for informer in (informers.nodes, informers.csi_nodes, informers.node_stores):
             informer.subscribe(lambda key, _old, _new: self._controller.enqueue(key))
-
-    def _initial_keys(self) -> Iterable[Key]:
-        return self._informers.nodes.items()
 
     def _reconcile(self, key: Key) -> None:
         name = key[1]

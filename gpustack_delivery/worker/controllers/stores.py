@@ -33,25 +33,18 @@ class Stores(Reconciler):
     """The controller of ModelStores; keys are their names."""
 
     def __init__(self, context: ControllerContext) -> None:
-        super().__init__(context, "stores", threads=_THREADS)
         informers = context.informers
+        super().__init__(context, "stores", threads=_THREADS, initial_keys=informers.stores.items)
         self._pools = Pools(informers)
         informers.stores.subscribe(self._store_changed)
         informers.nodes.subscribe(self._node_changed)
         informers.csi_nodes.subscribe(lambda key, _old, _new: self._enqueue_stores_of(key[1]))
         informers.node_stores.subscribe(self._report_changed)
 
-    def start(self) -> None:
-        """Start reconciling; the informers must be synced."""
-        super().start()
-        self._enqueue_all()
-
-    def _enqueue_all(self) -> None:
-        self._controller.enqueue_all(self._informers.stores.items())
-
     def _store_changed(self, key: Key, old: ModelStore | None, new: ModelStore | None) -> None:
         if not (old and new and old.metadata.uid == new.metadata.uid and old.spec == new.spec):
-            self._enqueue_all()  # any of them may overlap with this one
+            # Any of them may overlap with this one.
+            self._controller.enqueue_all(self._informers.stores.items())
         else:  # the last reconcile may have seen a stale status
             self._controller.enqueue(key, CAPACITY_SECONDS)
 

@@ -70,8 +70,7 @@ class AccessReviewer:
             "resourceAttributes": present(attributes),
         }
         review = {
-            "apiVersion": SUBJECT_ACCESS_REVIEWS.api_version,
-            "kind": SUBJECT_ACCESS_REVIEWS.kind,
+            **SUBJECT_ACCESS_REVIEWS.type_meta,
             "spec": present(spec),
         }
         forwarded = ForwardedRequest(

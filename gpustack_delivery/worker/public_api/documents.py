@@ -84,34 +84,32 @@ def _document(
         "openapi": "3.0.0",
         "info": {"title": "gpustack-delivery", "version": VERSION},
         "paths": dict(sorted(paths.items())),
-        "components": {
-            "schemas": dict(sorted(_referenced_schemas(paths, schemas, _REFERENCE).items()))
-        },
+        "components": {"schemas": dict(sorted(_referenced_schemas(paths, schemas).items()))},
     }
 
 
-def _referenced_schemas(root: Any, schemas: Mapping[str, Any], prefix: str) -> Json:
+def _referenced_schemas(root: Any, schemas: Mapping[str, Any]) -> Json:
     """Return the OpenAPI schemas that `root` refers to, directly or through other schemas."""
     found: Json = {}
-    pending = list(_references(root, prefix))
+    pending = list(_references(root))
     while pending:
         name = pending.pop()
         if name in schemas and name not in found:
             found[name] = schemas[name]
-            pending.extend(_references(schemas[name], prefix))
+            pending.extend(_references(schemas[name]))
     return found
 
 
-def _references(value: Any, prefix: str) -> Iterator[str]:
+def _references(value: Any) -> Iterator[str]:
     if isinstance(value, dict):
         reference = value.get("$ref")
         if isinstance(reference, str):
-            yield reference.removeprefix(prefix)
+            yield reference.removeprefix(_REFERENCE)
         for child in value.values():
-            yield from _references(child, prefix)
+            yield from _references(child)
     elif isinstance(value, list):
         for child in value:
-            yield from _references(child, prefix)
+            yield from _references(child)
 
 
 def _path_item(

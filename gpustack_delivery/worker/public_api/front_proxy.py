@@ -127,9 +127,9 @@ def _first(headers: Headers, names: Sequence[str]) -> str | None:
     return None
 
 
-def _common_name(certificate: Mapping[str, Any]) -> str:
+def _common_name(certificate: Mapping[str, Any]) -> str | None:
     for group in certificate.get("subject", ()):
         for key, value in group:
             if key == "commonName":
                 return str(value)
-    return ""
+    return None

@@ -29,9 +29,8 @@ from gpustack_delivery.worker.public_api.rewriting import (
 )
 from gpustack_delivery.worker.public_api.statuses import JSON, StatusError, bad_request, unavailable
 from gpustack_delivery.worker.public_api.tables import (
-    INCLUDE_OBJECT_VALUES,
     TableLayout,
-    bad_include,
+    check_include,
     layouts,
 )
 from gpustack_delivery.worker.public_api.targets import (
@@ -84,8 +83,7 @@ class ModelsApi:
         upstream_format = wanted
         hidden: tuple[str, ...] = ()
         if layout:
-            if target.parameter("includeObject") not in INCLUDE_OBJECT_VALUES:
-                raise bad_include(target.parameter("includeObject"))
+            check_include(target.parameter("includeObject"))
             # The table is built here, from whole objects.
             upstream_format = ResponseFormat.OBJECT
             hidden = ("includeObject",)

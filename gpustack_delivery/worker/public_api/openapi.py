@@ -46,20 +46,13 @@ class _Document:
     hash: str
 
 
-@dataclass(frozen=True, slots=True)
-class _Documents:
-    """The public OpenAPI documents by path, and the ETag of the CRDs' document they derive from."""
-
-    etag: str
-    pages: dict[str, _Document]
-
-
 class OpenApi:
     """Serves the OpenAPI documents from `start` to `stop`; thread-safe."""
 
     def __init__(self, forwarder: ApiForwarder, clock: Clock) -> None:
         self._forwarder = forwarder
-        self._documents = _Documents("", {})  # replaced whole, by one thread
+        self._pages: dict[str, _Document] = {}  # by path; replaced whole, by one thread
+        self._etag: str | None = None  # of the CRDs' document from which they derive
         self._stopping = ClockEvent(clock)
         self._reader = threading.Thread(target=self._refresh_loop, name="openapi", daemon=True)
 
@@ -80,7 +73,7 @@ class OpenApi:
         Raises:
             StatusError: there is none at the path, or the CRDs' document could not be read yet.
         """
-        pages = self._documents.pages
+        pages = self._pages
         if not pages:
             message = "the worker has not yet read the CRDs' OpenAPI document; try again"
             raise unavailable(message)
@@ -95,34 +88,33 @@ class OpenApi:
 
     def read(self) -> bool:
         """Rebuild the documents from the CRDs' OpenAPI; on failure keep them and return False."""
-        known = self._documents
         headers = {"Accept": "application/json"}
-        if known.etag:
-            headers["If-None-Match"] = known.etag
+        if self._etag:
+            headers["If-None-Match"] = self._etag
         try:
             forwarded = ForwardedRequest("GET", STORED_PATH, headers)
             reply = self._forwarder.forward(forwarded, timeout_seconds=_FETCH_SECONDS)
             raw = reply.read()
             status = reply.status
-            etag = reply.header("Etag")
-            if status == 304 and known.etag:
+            if status == 304 and self._etag:
                 return True
             if status != 200:
                 raise KubeError(f"the Kubernetes API answered {status}", code=status)
-            self._documents = _build_documents(raw, etag or "")
+            self._pages = _build_pages(raw)
+            self._etag = reply.header("Etag")
         except (KubeError, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
             _log.info("OpenAPI of the stored kinds cannot be read now: %s", error)
             return False
         return True
 
     def _refresh_loop(self) -> None:
-        pause = _REFRESH_SECONDS if self._documents.pages else _RETRY_SECONDS
+        pause = _REFRESH_SECONDS if self._pages else _RETRY_SECONDS
         while not self._stopping.wait(pause):
             succeeded = self.read()
             pause = _REFRESH_SECONDS if succeeded else _RETRY_SECONDS
 
 
-def _build_documents(raw: bytes, etag: str) -> _Documents:
+def _build_pages(raw: bytes) -> dict[str, _Document]:
     found = documents(msgspec.json.decode(raw))
     pages = {}
     index = {}
@@ -132,7 +124,7 @@ def _build_documents(raw: bytes, etag: str) -> _Documents:
         index[key] = {"serverRelativeURL": f"{ROOT}{path}?hash={pages[path].hash}"}
     pages[_INDEX] = _page({"paths": index})
     pages[_SWAGGER] = _page(swagger(found.values()))
-    return _Documents(etag, pages)
+    return pages
 
 
 def _page(document: object) -> _Document:

@@ -166,9 +166,8 @@ class PublicApi:
         """Answer a request, which counts as open until its response has been sent."""
         if not self._open_requests.acquire(blocking=False):
             message = "this replica has too many open requests and watches; try again"
-            refusal = status_response(StatusError(429, "TooManyRequests", message))
-            refusal.headers.append(("Retry-After", "1"))
-            return refusal
+            retry = [("Retry-After", "1")]
+            return status_response(StatusError(429, "TooManyRequests", message, headers=retry))
         try:
             response = self._answer(request)
         except BaseException:

@@ -26,7 +26,7 @@ from gpustack_delivery.worker.public_api.statuses import (
     document,
     not_found,
 )
-from gpustack_delivery.worker.public_api.tables import INCLUDE_OBJECT_VALUES, LAYOUTS, bad_include
+from gpustack_delivery.worker.public_api.tables import LAYOUTS, check_include
 from gpustack_delivery.worker.public_api.targets import (
     RequestTarget,
     ResponseFormat,
@@ -57,11 +57,8 @@ class SettingsApi:
             KubeError: the API server is unreachable.
         """
         wanted = negotiate_format(request.headers.get("Accept") or "")
-        if (
-            wanted is ResponseFormat.TABLE
-            and target.parameter("includeObject") not in INCLUDE_OBJECT_VALUES
-        ):
-            raise bad_include(target.parameter("includeObject"))
+        if wanted is ResponseFormat.TABLE:
+            check_include(target.parameter("includeObject"))
         if target.name and target.namespace != self._store.namespace:
             raise not_found(_RESOURCE.group, _RESOURCE.plural, target.name)
         match target.verb:
@@ -140,84 +137,57 @@ class SettingsApi:
             message = "sendInitialEvents: Forbidden: settings are listed first and then watched"
             raise StatusError(422, "Invalid", message)
         current = self._store.read()
-        self._selected(target, current)  # rejects a bad selector before streaming starts
+        known = self._selected(target, current)  # rejects a bad selector before streaming starts
         selection = replace(self._store.selection, timeout_seconds=target.timeout_seconds)
         watch = self._kube.watch(selection, current.version)
 
-        def show(one: Json) -> Json:
-            return self._format_one(target, one, wanted)
+        def line(kind: str, setting: Json) -> bytes:
+            return encode_event(kind, self._format_one(target, setting, wanted))
 
-        def selected(state: SettingsSecret) -> dict[str, Json]:
-            return {one["metadata"]["name"]: one for one in self._selected(target, state)}
-
-        events = _SettingsWatchBody(watch, self._store, selected, show)
-        events.begin(current, target.parameter("resourceVersion"))
-        return Response(200, list(JSON), events, live=True)
-
-
-class _SettingsWatchBody:
-    """The body of a watch on Settings: one event per Setting that changes in the Secret."""
-
-    def __init__(
-        self,
-        watch: Watch,
-        store: SettingsStore,
-        selected: Callable[[SettingsSecret], dict[str, Json]],
-        show: Callable[[Json], Json],
-    ) -> None:
-        self._watch = watch
-        self._store = store
-        self._changes = iter(watch)
-        self._selected = selected
-        self._show = show
-        self._known: dict[str, Json] = {}
-        self._pending: list[bytes] = []
-
-    def begin(self, current: SettingsSecret, since: str) -> None:
-        """Queue the initial events for a watch that starts at resourceVersion `since`."""
-        self._known = self._selected(current)
+        since = target.parameter("resourceVersion")
+        first = []
         if since in {"", "0"}:
-            self._pending = [self._line("ADDED", one) for one in self._known.values()]
+            first = [line("ADDED", one) for one in known]
         elif not _unchanged_since(current, since):
-            self._pending = [self._line("MODIFIED", one) for one in self._known.values()]
+            first = [line("MODIFIED", one) for one in known]
+
+        def lines() -> Iterator[bytes]:
+            yield from first
+            try:
+                yield from (line("MODIFIED", one) for one in self._changed(target, watch, known))
+            except GoneError:
+                yield encode_event("ERROR", _EXPIRED)
+            except KubeError:
+                return
+
+        return Response(200, list(JSON), _WatchBody(lines(), watch.close), live=True)
+
+    def _changed(self, target: RequestTarget, watch: Watch, known: list[Json]) -> Iterator[Json]:
+        """Yield each selected Setting that changes while its Secret is watched."""
+        for change in watch:
+            if change.type == "BOOKMARK":
+                continue
+            secret = None if change.type == "DELETED" else change.object
+            version = change.object["metadata"]["resourceVersion"]
+            found = self._selected(target, self._store.state(secret, version))
+            for old, new in zip(known, found, strict=True):
+                if (old["spec"], old["status"]) != (new["spec"], new["status"]):
+                    yield new
+            known = found
+
+
+class _WatchBody:
+    """A watch's lines, with a `close` that another thread may call, unlike a generator's."""
+
+    def __init__(self, lines: Iterator[bytes], close: Callable[[], None]) -> None:
+        self._lines = lines
+        self.close = close
 
     def __iter__(self) -> Iterator[bytes]:
         return self
 
     def __next__(self) -> bytes:
-        """Return the next event's line.
-
-        Raises:
-            StopIteration: the watch has ended.
-        """
-        while not self._pending:
-            try:
-                change = next(self._changes)
-                if change.type != "BOOKMARK":
-                    secret = None if change.type == "DELETED" else change.object
-                    version = change.object["metadata"]["resourceVersion"]
-                    self._queue_changes(self._store.state(secret, version))
-            except GoneError:
-                self._changes = iter(())
-                return encode_event("ERROR", _EXPIRED)
-            except KubeError:
-                raise StopIteration from None
-        return self._pending.pop(0)
-
-    def close(self) -> None:
-        """End the watch; thread-safe and idempotent."""
-        self._watch.close()
-
-    def _queue_changes(self, current: SettingsSecret) -> None:
-        found = self._selected(current)
-        for name, one in found.items():
-            known = self._known.get(name, {})
-            if one["spec"] != known.get("spec") or one["status"] != known.get("status"):
-                self._pending.append(self._line("MODIFIED", one))
-        self._known = found
-
-    def _line(self, kind: str, one: Json) -> bytes:
-        return encode_event(kind, self._show(one))
+        return next(self._lines)
 
 
 def _unchanged_since(current: SettingsSecret, since: str) -> bool:

@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
-from gpustack_delivery.api_types.node_store import ca_bundle_problem
 from gpustack_delivery.api_types.resources import (
-    CONFIG_MAPS,
     CSI_DRIVERS,
     DRIVER_NAME,
     SECRETS,
@@ -48,7 +47,7 @@ from gpustack_delivery.ports import Kube, ListSelection
 from gpustack_delivery.worker.idle_settings import idle_settings
 from gpustack_delivery.worker.public_api import targets
 from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
-from gpustack_delivery.worker.settings import missing_namespaces, read_kept
+from gpustack_delivery.worker.settings import ca_problem, missing_namespaces, read_kept
 
 _RESOURCE: Final = targets.SETTINGS
 _ATTEMPTS: Final = 5
@@ -143,9 +142,11 @@ class SettingsStore:
         if warning:
             messages[SIGNATURE_POLICY.name] = warning
         messages |= {name: f"{loss_message([name])}; {LOSS_REMEDY}" for name in now.kept.lost}
-        problem = self._ca_problem(values[CA_BUNDLE.name])
-        if problem:
-            messages[CA_BUNDLE.name] = f"{problem}; nothing is resolved, downloaded or collected"
+        # Only a warning, because a GitOps tool may create the ConfigMap right after the Setting.
+        with suppress(KubeError):
+            why = ca_problem(self._kube, self.namespace, values[CA_BUNDLE.name])
+            if why:
+                messages[CA_BUNDLE.name] = f"{why}; nothing is resolved, downloaded or collected"
         for name, message in now.invalid.items():
             for affected in falls_back_with(name):
                 messages[affected] = message
@@ -168,8 +169,7 @@ class SettingsStore:
             if messages.get(name):
                 status["message"] = messages[name]
             objects[name] = {
-                "apiVersion": _RESOURCE.api_version,
-                "kind": _RESOURCE.kind,
+                **_RESOURCE.type_meta,
                 "metadata": metadata,
                 "spec": spec,
                 "status": status,
@@ -197,21 +197,6 @@ class SettingsStore:
             stored = replace(current.stored, values=after, reset=frozenset({edit.name}))
             return self.objects(replace(current, stored=stored, secret_version=version))[edit.name]
         raise _conflict(edit.name)
-
-    def _ca_problem(self, name: str) -> str | None:
-        """Return what is wrong with the CA bundle's ConfigMap, or None.
-
-        This is only a warning and never rejects an edit, because a GitOps tool may create the
-        ConfigMap right after the Setting.
-        """
-        if not name:
-            return None
-        try:
-            return ca_bundle_problem(
-                name, get_or_none(self._kube, CONFIG_MAPS, name, self.namespace)
-            )
-        except KubeError:
-            return None
 
     def _validate(self, edit: Edit, current: SettingsSecret) -> None:
         """Raise a StatusError for an edit of an unknown Setting, a stale edit or a bad value.
@@ -252,8 +237,7 @@ class SettingsStore:
             patch = {"metadata": metadata, "data": {name: data.get(name)}}
             return self._kube.merge_patch(SECRETS, SECRET_NAME, patch, self.namespace)
         secret = {
-            "apiVersion": SECRETS.api_version,
-            "kind": SECRETS.kind,
+            **SECRETS.type_meta,
             "metadata": {"name": SECRET_NAME, "namespace": self.namespace, **notes},
             "data": data,
         }

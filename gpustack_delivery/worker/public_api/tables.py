@@ -17,7 +17,7 @@ from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.decisions.node.reporting import format_size
-from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
+from gpustack_delivery.worker.public_api.statuses import bad_request
 
 _TABLE_VERSION: Final = "meta.k8s.io/v1"
 # How many characters of the commit the Revision column shows (VW-RES-02).
@@ -28,7 +28,6 @@ _MINUTE = 60
 _HOUR = 3600
 _DAY = 86400
 _YEAR = 365 * 86400
-INCLUDE_OBJECT_VALUES: Final = ("", "Metadata", "Object", "None")
 # (upper bound in seconds, major unit and its suffix, optional minor unit and its suffix)
 _STEPS: Final = (
     (2 * _MINUTE, (_SECOND, "s"), None),
@@ -98,13 +97,13 @@ class TableLayout:
         return row
 
 
-def bad_include(include: str) -> StatusError:
-    """Return the 400 for an invalid `includeObject`."""
-    message = (
-        f'Unable to convert to Table as requested: includeObject: Invalid value: "{include}": '
-        "must be 'Metadata', 'Object', 'None', or empty"
-    )
-    return bad_request(message)
+def check_include(include: str) -> None:
+    """Raise the 400 for an invalid `includeObject`."""
+    if include not in ("", "Metadata", "Object", "None"):
+        raise bad_request(
+            f'Unable to convert to Table as requested: includeObject: Invalid value: "{include}": '
+            "must be 'Metadata', 'Object', 'None', or empty"
+        )
 
 
 def age(seconds: float) -> str:

@@ -92,18 +92,13 @@ class RequestTarget:
         resource = self.served.resource
         name = self.name
         if not name and self.verb in {"list", "watch"}:
-            name = self._selected_name or name
+            # RBAC takes the name from a field selector.
+            key, _, selected = self.parameter("fieldSelector").partition("=")
+            if key == "metadata.name" and not object_name_problem(selected):
+                name = selected
         return RequestedAccess(
             self.verb, resource.group, resource.plural, self.subresource, self.namespace, name
         )
-
-    @property
-    def _selected_name(self) -> str | None:
-        """Return the name in a `metadata.name` field selector, as RBAC sees it."""
-        key, _, name = self.parameter("fieldSelector").partition("=")
-        if key != "metadata.name" or object_name_problem(name):
-            return None
-        return name
 
     @property
     def timeout_seconds(self) -> int:
@@ -115,7 +110,7 @@ class RequestTarget:
 
     def parameter(self, name: str) -> str:
         """Return a query parameter, empty when absent."""
-        return _first_value(self.query, name, default="")
+        return next((value for key, value in self.query if key == name), "")
 
     def query_without(self, *names: str) -> str:
         """Return the query to forward, without these parameters."""
@@ -197,13 +192,6 @@ def _served(group: str, plural: str) -> PublicResource:
     raise no_such_path()
 
 
-def _first_value(query: Sequence[tuple[str, str]], name: str, *, default: str) -> str:
-    for key, value in query:
-        if key == name:
-            return value
-    return default
-
-
 def _name(text: str) -> str:
     if object_name_problem(text):
         raise no_such_path()
@@ -214,7 +202,7 @@ def _verb(method: str, query: Sequence[tuple[str, str]], *, named: bool) -> str 
     if named:
         return _ON_OBJECTS.get(method)
     verb = _ON_COLLECTIONS.get(method)
-    watch = _first_value(query, "watch", default="false")
+    watch = next((value for key, value in query if key == "watch"), "false")
     # The API server treats every other value as true.
     if verb == "list" and watch.lower() not in {"false", "0"}:
         return "watch"

@@ -16,12 +16,12 @@ from gpustack_delivery.api_types.resources import PODS, Json
 from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, named
 from gpustack_delivery.cli.doctor.objects import ClusterObjects, full_name
 from gpustack_delivery.cli.doctor.pods.diagnosis import Diagnosis, Step
-from gpustack_delivery.cli.doctor.pods.facts import has_ended
 from gpustack_delivery.cli.doctor.pods.judge import Judge
 from gpustack_delivery.cli.doctor.pods.uncreated import Uncreated
 from gpustack_delivery.cli.doctor.workloads import restart_commands
 from gpustack_delivery.cli.shell import Command, command
 from gpustack_delivery.decisions.messages import count
+from gpustack_delivery.decisions.pods.status import has_ended
 from gpustack_delivery.decisions.pods.volumes import used_model_volumes
 from gpustack_delivery.kube.objects import list_all
 

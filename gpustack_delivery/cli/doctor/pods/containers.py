@@ -7,11 +7,14 @@ from typing import Final
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.pods.diagnosis import CANNOT_START, Diagnosis, Step
-from gpustack_delivery.cli.doctor.pods.facts import has_ended, scheduled_at
-from gpustack_delivery.decisions.pods.missing_paths import (
-    NEVER_RAN,
+from gpustack_delivery.cli.doctor.pods.facts import scheduled_at
+from gpustack_delivery.decisions.pods.missing_paths import NEVER_RAN, missing_path
+from gpustack_delivery.decisions.pods.status import (
     containers_with_status,
-    missing_path,
+    has_ended,
+    last_exit,
+    waiting,
+    words,
 )
 
 _STARTING: Final = frozenset({"", "ContainerCreating", "PodInitializing"})
@@ -31,7 +34,7 @@ def diagnose_containers(pod: Json, now: float) -> Diagnosis | None:
         if error:
             return _of_start_error(pod, container, error)
         if not has_ended(pod) and _keeps_exiting(status, now):
-            ended = _last_exit(status)
+            ended = last_exit(status)
             why = (
                 f"the container {container['name']} keeps exiting, last with status "
                 f"{ended.get('exitCode', 'unknown')} ({ended.get('reason', _BACKING_OFF)})"
@@ -47,35 +50,34 @@ def diagnose_rejection(pod: Json, now: float) -> Diagnosis | None:
     if not status.get("message", "").startswith(_REJECTED) or age > _RECENT_SECONDS:
         return None
     remedy = "kubelet does not try such a Pod again, so correct that for new ones; for details"
-    return Diagnosis(CANNOT_START, _words(status), remedy, step=Step.DESCRIBE)
+    return Diagnosis(CANNOT_START, words(status), remedy, step=Step.DESCRIBE)
 
 
 def running_containers(pod: Json) -> list[str]:
     """Return the names of a Pod's containers that are running, including its init containers."""
     found = containers_with_status(pod)
-    return [one["name"] for one, status in found if "running" in _state(status)]
+    return [one["name"] for one, status in found if "running" in (status.get("state") or {})]
 
 
 def _start_error(pod: Json, status: Json, now: float) -> str | None:
     """Return what Kubernetes says about a container whose program was never run, or None."""
-    state = _state(status)
-    ended = _last_exit(status)
+    ended = last_exit(status)
     if has_ended(pod) and not _is_recent(ended, now):
         return None  # a Job keeps its failed Pods long after its template was corrected
-    waiting = state.get("waiting") or {}
-    if waiting.get("reason", "") not in {*_STARTING, _BACKING_OFF}:
-        return _words(waiting)
-    has_failed = "terminated" in state or waiting.get("reason") == _BACKING_OFF
+    reason = waiting(status).get("reason", "")
+    if reason not in {*_STARTING, _BACKING_OFF}:
+        return words(waiting(status))
+    has_failed = "terminated" in (status.get("state") or {}) or reason == _BACKING_OFF
     if has_failed and ended.get("reason") in NEVER_RAN:
-        return _words(ended)
+        return words(ended)
     return None
 
 
 def _keeps_exiting(status: Json, now: float) -> bool:
     """Detect a crash loop, also while the container is running between two crashes."""
-    if (_state(status).get("waiting") or {}).get("reason") == _BACKING_OFF:
+    if waiting(status).get("reason") == _BACKING_OFF:
         return True
-    ended = _last_exit(status)
+    ended = last_exit(status)
     # Unknown is the reason of a container that ended with its node.
     crashed = ended.get("exitCode", 0) != 0 and ended.get("reason") != "Unknown"
     return crashed and status.get("restartCount", 0) >= 2 and _is_recent(ended, now)
@@ -89,18 +91,5 @@ def _of_start_error(pod: Json, container: Json, error: str) -> Diagnosis:
     return Diagnosis(CANNOT_START, why, "correct that; for details", step=Step.DESCRIBE)
 
 
-def _state(status: Json) -> Json:
-    return status.get("state") or {}
-
-
-def _last_exit(status: Json) -> Json:
-    before: Json = status.get("lastState") or {}
-    return _state(status).get("terminated") or before.get("terminated") or {}
-
-
 def _is_recent(ended: Json, now: float) -> bool:
     return now - (optional_time(ended.get("finishedAt")) or 0.0) <= _RECENT_SECONDS
-
-
-def _words(state: Json) -> str:
-    return ": ".join(filter(None, (state.get("reason"), state.get("message"))))

@@ -8,6 +8,7 @@ from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
+from gpustack_delivery.decisions.pods.status import condition
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
 
 GRACE_SECONDS: Final = 60.0
@@ -16,25 +17,6 @@ GRACE_SECONDS: Final = 60.0
 A new node gets Pods before it has its plugin, and a first mount call may come too early.
 """
 _SANDBOX: Final = "PodReadyToStartContainers"
-
-
-def phase(pod: Json) -> str:
-    """Return a Pod's phase."""
-    return str((pod.get("status") or {}).get("phase", "Pending"))
-
-
-def has_ended(pod: Json) -> bool:
-    """Return whether no container of a Pod will run again."""
-    return phase(pod) in {"Succeeded", "Failed"}
-
-
-def condition(pod: Json, kind: str) -> Json:
-    """Return a Pod's condition of a type, or `{}`."""
-    conditions: list[Json] = (pod.get("status") or {}).get("conditions") or []
-    for one in conditions:
-        if one["type"] == kind:
-            return one
-    return {}
 
 
 def lost_its_sandbox(pod: Json) -> bool:

@@ -28,11 +28,8 @@ from gpustack_delivery.cli.doctor.pods.events import RETRY_SECONDS, most_relevan
 from gpustack_delivery.cli.doctor.pods.facts import (
     GRACE_SECONDS,
     artifact_of,
-    condition,
-    has_ended,
     lost_its_sandbox,
     mounted_at,
-    phase,
     scheduled_at,
 )
 from gpustack_delivery.cli.doctor.statuses import LARGER_DISK
@@ -43,6 +40,7 @@ from gpustack_delivery.decisions.node.access import REFUSAL_REMEDY
 from gpustack_delivery.decisions.node.reporting import NEVER_FITS, is_stalled
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
 from gpustack_delivery.decisions.pods.restarting import Obstacle, PodNeeds, Restarts
+from gpustack_delivery.decisions.pods.status import condition, has_ended, phase
 from gpustack_delivery.decisions.pods.volumes import (
     VolumeAttributes,
     model_volume_names,

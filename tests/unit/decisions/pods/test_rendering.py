@@ -182,7 +182,7 @@ def test_a_foreign_pod_with_our_label_has_no_target() -> None:
     }
     pod = read(body)
     assert pod.node == ""
-    assert pod.digest == ""
+    assert pod.digest is None
     assert pod.attempt == 1
     assert not pod.belongs_to(prefetch())
     terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a", "b"]}]}]

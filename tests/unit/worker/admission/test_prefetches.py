@@ -121,13 +121,13 @@ def test_nodes_come_from_the_informer_once_synced(kube: EmulatedKube) -> None:
     admission = PrefetchAdmission(kube, SteppedClock())
     assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
     assert kube.count("list nodes") == 1
-    admission.start()
+    admission.nodes.start()
     try:
         eventually(lambda: kube.count("watch nodes"))
         assert admission.validate_prefetch(review(prefetch_spec()), lookups(kube)) == ()
         assert kube.count("list nodes") == 2, "only the informer's list"
     finally:
-        admission.stop()
+        admission.nodes.stop()
 
 
 def test_a_failed_lookup_is_an_error_not_a_denial(kube: EmulatedKube) -> None:

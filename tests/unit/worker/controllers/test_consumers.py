@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS
+from gpustack_delivery.api_types.consumers import INSTANCES, MODEL_DEPLOYMENTS
 from gpustack_delivery.api_types.resources import EVENTS, MODEL_ARTIFACTS, Json
 from gpustack_delivery.worker.controllers.consumers import Consumers
 from tests.unit.emulated_kube import EmulatedKube
@@ -47,7 +47,7 @@ def test_a_deployment_that_makes_no_pods_says_why(
     kube.put(MODEL_DEPLOYMENTS, {"metadata": {"name": "d", "namespace": "team"}, "spec": spec})
     kube.put(MODEL_ARTIFACTS, REFUSED)
     run = ControllerHarness(kube)
-    run.controllers.append(Consumers(run.context))
+    run.controllers += [Consumers(run.context, kind) for kind in (MODEL_DEPLOYMENTS, INSTANCES)]
     with run:
         (event,) = kube.all(EVENTS)
     assert event["reason"] == reason
