@@ -83,10 +83,10 @@ def test_each_setting_accepts_only_its_documented_values(
     for value in good:
         assert check(effective({setting.name: value}, {})) == {}, value
     for value in bad:
-        faults = check(effective({setting.name: value}, {}))
-        assert len(faults) == 1, value
-        assert "must" in next(iter(faults.values()))
-        assert value == "" or "secret" not in str(faults)
+        problems = check(effective({setting.name: value}, {}))
+        assert len(problems) == 1, value
+        assert "must" in next(iter(problems.values()))
+        assert value == "" or "secret" not in str(problems)
 
 
 @pytest.mark.parametrize(
@@ -157,9 +157,9 @@ def test_no_proxy_is_normalized() -> None:
 
 def test_an_invalid_seed_is_reported_with_its_variable_and_setting() -> None:
     check_seeds({})
-    with pytest.raises(ConfigurationError) as fault:
+    with pytest.raises(ConfigurationError) as error:
         check_seeds({settings.DOWNLOAD_CONCURRENCY.seed_variable: "many"})
-    assert str(fault.value) == (
+    assert str(error.value) == (
         "GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY (the seed of the Setting "
         "model-store-download-concurrency) must be a whole number from 1 to 64"
     )

@@ -156,18 +156,18 @@ def test_retry_after_is_respected() -> None:
 
 
 @pytest.mark.parametrize(
-    "fault", [NotFoundError("gone", code=404), ConflictError("moved on", code=409)]
+    "error", [NotFoundError("gone", code=404), ConflictError("moved on", code=409)]
 )
 def test_a_stale_cache_is_a_failure_only_when_repeated(
-    fault: DeliveryError, caplog: pytest.LogCaptureFixture
+    error: DeliveryError, caplog: pytest.LogCaptureFixture
 ) -> None:
     """NotFound and Conflict count as failures from the second in a row."""
     clock = SteppedClock()
     observer = RecordingObserver()
-    faults: list[DeliveryError | None] = [fault, None, fault, fault, None]
+    errors: list[DeliveryError | None] = [error, None, error, error, None]
 
     def reconcile(_key: Key) -> None:
-        raised = faults.pop(0)
+        raised = errors.pop(0)
         if raised is not None:
             raise raised
 
@@ -177,7 +177,7 @@ def test_a_stale_cache_is_a_failure_only_when_repeated(
     for left, asked in ((4, False), (3, False), (2, True), (1, False), (0, False)):
         if asked:
             controller.enqueue(A)
-        eventually(lambda left=left: len(faults) == left)  # type: ignore[misc]
+        eventually(lambda left=left: len(errors) == left)  # type: ignore[misc]
         clock.settle(1)
         clock.advance(2)
     controller.stop()

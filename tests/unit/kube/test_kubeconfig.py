@@ -138,8 +138,8 @@ def test_any_wrong_value_anywhere_is_used_or_refused(good: dict[str, Any], tmp_p
         path.write_text(json.dumps(body))
         try:
             connect(str(path)).close()
-        except ConfigurationError as fault:
-            refused.append((place, fault))
+        except ConfigurationError as error:
+            refused.append((place, error))
     assert len(refused) > 60
     for where, refusal_there in refused:
         assert str(path) in str(refusal_there), where

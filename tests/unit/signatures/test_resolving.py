@@ -184,7 +184,7 @@ def test_seeking_a_second_signer_does_not_replace_the_check_of_access() -> None:
     """Revalidation reports AccessDenied even if its search for further signatures succeeds."""
     with running(SignedHub(FILES), trusting(KEY, Key("other"))) as run:
         run.create()
-        run.hub.probe_fault = DENIED
+        run.hub.probe_error = DENIED
         run.advance(DAY)
         assert "True/AccessDenied" in run.condition_summary
 
@@ -257,11 +257,11 @@ def test_a_withdrawn_key_revokes_without_the_hub(text: str) -> None:
         run.hub.down()
         demand(run, text)
         assert run.condition_summary.startswith("False/NotSigned")
-        run.hub.fault = DENIED
+        run.hub.error = DENIED
         for _ in range(3):
             run.advance(601)
             assert run.condition_summary.startswith("False/")
-        run.hub.fault = None
+        run.hub.error = None
         demand(run, trusting(KEY))
         assert run.condition_summary == SIGNED
 
@@ -280,7 +280,7 @@ def test_an_expected_digest_is_no_fallback_where_signatures_are_required(
         for _ in range(3):
             assert run.condition_summary.startswith("False/")
             run.advance(61)
-        hub.fault = None
+        hub.error = None
         run.advance(61)
         assert run.condition_summary == SIGNED
 

@@ -25,8 +25,8 @@ class FakeHub(SourceClient):
             ManifestEntry(path, size if isinstance(size, int) else len(size), "gitsha1:" + "0" * 40)
             for path, size in (files or {"config.json": 2, "weights.bin": 98}).items()
         ]
-        self.fault: SourceError | None = None
-        self.probe_fault: SourceError | None = None
+        self.error: SourceError | None = None
+        self.probe_error: SourceError | None = None
         self.accepted = True
         self.calls: list[str] = []
         self.tokens: list[Token | None] = []
@@ -41,7 +41,7 @@ class FakeHub(SourceClient):
     def down(self) -> None:
         """Fail all further calls with HTTP 503."""
         reason = ResolutionReason.SOURCE_UNAVAILABLE
-        self.fault = SourceError(reason, "HTTP 503", answered=False).because(Cause.SERVER_ERROR)
+        self.error = SourceError(reason, "HTTP 503", answered=False).because(Cause.SERVER_ERROR)
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
         """Record the call, and return `COMMIT` for any revision."""
@@ -63,10 +63,10 @@ class FakeHub(SourceClient):
     def probe(
         self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
     ) -> None:
-        """Record the access check, and raise `fault` or `probe_fault` if one is set."""
+        """Record the access check, and raise `error` or `probe_error` if one is set."""
         self._called(f"probe {repository}@{commit[:4]}", token)
-        if self.probe_fault is not None:
-            raise self.probe_fault
+        if self.probe_error is not None:
+            raise self.probe_error
 
     def accepts(self, token: Token) -> bool:
         """Record the token check, and return `accepted`."""
@@ -90,5 +90,5 @@ class FakeHub(SourceClient):
     def _called(self, call: str, token: Token | None) -> None:
         self.calls.append(call)
         self.tokens.append(token)
-        if self.fault is not None:
-            raise self.fault
+        if self.error is not None:
+            raise self.error

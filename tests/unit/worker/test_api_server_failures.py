@@ -145,7 +145,7 @@ def test_compacted_versions_cause_a_relist(env: RunningCluster, effect: Effect) 
 def test_idle_watches_are_restarted(
     env: RunningCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Watches without bookmarks time out and resume, and no fault is reported."""
+    """Watches without bookmarks time out and resume, and no error is reported."""
     faults = env.cluster.faults
     open_before = faults.open_watches()
     with monkeypatch.context() as patch:

@@ -20,6 +20,6 @@ def test_a_missing_username_is_a_configuration_fault(
     kube = EmulatedKube()
     kube.reviews["tokenreviews"] = response
     for token in (Token("own"), None):
-        with pytest.raises(ConfigurationError, match="who this worker is") as fault:
+        with pytest.raises(ConfigurationError, match="who this worker is") as error:
             discover_username(kube, lambda token=token: token)  # type: ignore[misc]
-        assert "own'" not in str(fault.value)
+        assert "own'" not in str(error.value)

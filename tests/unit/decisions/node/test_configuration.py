@@ -108,8 +108,8 @@ def test_broken_selector_freezes_only_its_own_nodes() -> None:
     ],
 )
 def test_check_names_the_field(spec: NodeStoreSpec, expected: str) -> None:
-    (fault,) = check(spec)
-    assert expected in fault
+    (problem,) = check(spec)
+    assert expected in problem
 
 
 def test_check_reports_everything() -> None:

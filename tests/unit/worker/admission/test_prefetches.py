@@ -155,8 +155,8 @@ class Creator(threading.Thread):
         made = review(prefetch_spec(artifactRef={"name": self._name}), name=self._name)
         try:
             self.refused = field(self._admission.validate_prefetch(made, self._lookups))
-        except UnreachableError as fault:
-            self.refused = str(fault)
+        except UnreachableError as error:
+            self.refused = str(error)
         if not self.refused:
             add_prefetch(self._kube, self._name, artifactRef={"name": self._name})
 

@@ -47,7 +47,7 @@ def test_resolution_and_denial_record_events_and_metrics(run: ArtifactHarness) -
     run.create()
     written = [write["status"]["conditions"][0]["reason"] for write in run.kube.writes]
     assert written == ["Resolving", "Resolved"]
-    run.hub.probe_fault = DENIED
+    run.hub.probe_error = DENIED
     run.advance(DAY)
     run.advance(61)
     events = {event["reason"]: event["type"] for event in run.kube.all(EVENTS)}
@@ -88,11 +88,11 @@ def test_an_unmatched_pattern_is_reported(run: ArtifactHarness) -> None:
     assert expected in run.kube.all(EVENTS)[0]["message"]
     run.advance(DAY)
     assert expected in message()
-    run.hub.probe_fault = DENIED
+    run.hub.probe_error = DENIED
     run.advance(DAY)
     run.advance(61)
     assert run.condition_summary == "False/AccessDenied True/AccessDenied"
-    run.hub.probe_fault = None
+    run.hub.probe_error = None
     run.advance(601)
     assert run.condition_summary == HEALTHY
     assert expected in message()
@@ -175,7 +175,7 @@ def test_corrected_hub_settings_apply_at_once(run: ArtifactHarness) -> None:
 
 def test_an_unexpected_hub_client_error_is_reported(run: ArtifactHarness) -> None:
     """The status shows the error without its text, which may hold a secret."""
-    run.hub.fault = TypeError("secret")  # type: ignore[assignment]
+    run.hub.error = TypeError("secret")  # type: ignore[assignment]
     run.create()
     assert run.condition_summary == "Unknown/Resolving True/SourceUnavailable"
     message = run.body["status"]["conditions"][1]["message"]
@@ -232,7 +232,7 @@ def test_a_denied_node_triggers_revalidation(
     """A node's AccessDenied makes the worker recheck the source within minutes, not after a day."""
     set_setting(run.kube, settings.REFUSED_SOURCE, chosen)
     run.create()
-    run.hub.fault = DENIED
+    run.hub.error = DENIED
     denied = {"state": "Failed", "reason": "AccessDenied"}
     put_report(run, "new", {"digest": run.resolved["manifestDigest"]} | denied)
     run.advance(61)
@@ -260,7 +260,7 @@ def test_revalidation_reports_a_token_that_has_expired_since_resolution(
     run.kube.put(SECRETS, {"metadata": metadata, "data": secret_data({"token": "hf_old"})})
     run.settle()
     run.create({"huggingFace": HUB_SOURCE["huggingFace"] | {"secretRef": {"name": "hub"}}})
-    run.hub.probe_fault = DENIED
+    run.hub.probe_error = DENIED
     run.hub.accepted = False
     run.advance(DAY)
     assert "InvalidToken" in {event["reason"] for event in run.kube.all(EVENTS)}
@@ -336,7 +336,7 @@ def test_a_failed_node_degrades_a_fallback_until_the_hub_is_back(run: ArtifactHa
     put_report(run, "a", {"digest": digest, "state": "Failed"})
     assert run.condition_summary == "True/Resolved True/SourceUnavailable True/NoAnswer"
     assert "gpustack-delivery import" in run.body["status"]["conditions"][1]["message"]
-    run.hub.fault = None
+    run.hub.error = None
     run.advance(61)
     assert run.condition_summary == HEALTHY
     assert run.resolved["digestSource"] == "Hub"
@@ -357,7 +357,7 @@ def test_a_terminating_artifact_is_revalidated(run: ArtifactHarness) -> None:
     run.kube.put(MODEL_DEPLOYMENTS, DEPLOYMENT)
     run.create()
     run.kube.delete(MODEL_ARTIFACTS, "model", "team")
-    run.hub.probe_fault = DENIED
+    run.hub.probe_error = DENIED
     lists = run.kube.count("list")
     run.advance(DAY)
     run.advance(61)

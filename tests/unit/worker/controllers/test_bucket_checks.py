@@ -424,7 +424,7 @@ def test_a_wrong_audience_is_not_blamed_on_the_roles_trust_policy(with_role, tex
 
 
 @pytest.mark.parametrize(
-    ("call", "fault"),
+    ("call", "error"),
     [
         (
             "create serviceaccounts",
@@ -435,9 +435,9 @@ def test_a_wrong_audience_is_not_blamed_on_the_roles_trust_policy(with_role, tex
         ("list roles", ForbiddenError("an older chart", code=403, reason="Forbidden")),
     ],
 )
-def test_api_server_errors_count_as_an_outage_and_do_not_revoke(with_role, call, fault):
+def test_api_server_errors_count_as_an_outage_and_do_not_revoke(with_role, call, error):
     run, _ = with_role
-    run.kube.failing[call] = fault
+    run.kube.failing[call] = error
     for seconds in (1800, 1800, 60, 60):
         run.advance(seconds)
     assert run.condition_summary.startswith("True/Resolved True/SourceUnavailable")

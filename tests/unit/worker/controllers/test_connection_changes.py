@@ -57,7 +57,7 @@ def probes(hub: FakeHub) -> int:
 def test_a_refusal_names_the_change_and_revokes_only_at_the_usual_time(setting, value) -> None:
     with ArtifactHarness() as harness:
         harness.create()
-        harness.hub.probe_fault = MISSING
+        harness.hub.probe_error = MISSING
         set_setting(harness.kube, setting, value)
         harness.settle()
         assert harness.condition_summary == REFUSED
@@ -77,7 +77,7 @@ def test_going_back_or_mending_the_mirror_clears_it() -> None:
     with ArtifactHarness() as harness:
         harness.create()
         validated = harness.resolved
-        harness.hub.probe_fault = MISSING
+        harness.hub.probe_error = MISSING
         set_setting(harness.kube, ENDPOINT, MIRROR)
         harness.settle()
         set_setting(harness.kube, ENDPOINT, ENDPOINT.default)
@@ -86,7 +86,7 @@ def test_going_back_or_mending_the_mirror_clears_it() -> None:
         set_setting(harness.kube, ENDPOINT, MIRROR)
         harness.settle()
         assert harness.condition_summary == REFUSED
-        harness.hub.probe_fault = None
+        harness.hub.probe_error = None
         harness.advance(60)
         assert harness.condition_summary == HEALTHY
         assert harness.resolved == validated
@@ -99,7 +99,7 @@ def test_an_outage_that_turns_into_a_refusal_revokes_nothing_early() -> None:
         set_setting(harness.kube, ENDPOINT, MIRROR)
         harness.settle()
         assert harness.condition_summary == "True/Resolved True/FailsAfterChange"
-        harness.hub.fault = MISSING
+        harness.hub.error = MISSING
         for _ in range(5):
             harness.advance(60)
         assert harness.condition_summary == REFUSED
@@ -132,12 +132,12 @@ def test_a_new_leader_tries_a_change_that_it_did_not_see_and_nothing_else() -> N
         harness.advance(300)
         assert hub.calls == []
     set_setting(kube, ENDPOINT, MIRROR)
-    hub.probe_fault = MISSING
+    hub.probe_error = MISSING
     with ArtifactHarness(kube, hub) as harness:
         for _ in range(5):
             harness.advance(60)
         assert degraded_reasons(kube).keys() == {"RefusedAfterChange"}
-    hub.probe_fault = None
+    hub.probe_error = None
     store_token(kube, "hf_second")
     with ArtifactHarness(kube, hub):
         assert degraded_reasons(kube).keys() == {"Healthy"}
@@ -166,7 +166,7 @@ def test_an_outdated_crd_causes_no_repeated_trials_or_writes(monkeypatch) -> Non
 
 def test_artifacts_of_one_model_share_a_trial() -> None:
     with ArtifactHarness(many(["org/a", "org/b"] * 10)) as harness:
-        harness.hub.probe_fault = MISSING
+        harness.hub.probe_error = MISSING
         set_setting(harness.kube, ENDPOINT, MIRROR)
         harness.advance(10)
         assert degraded_reasons(harness.kube) == {"RefusedAfterChange": 20}
@@ -176,13 +176,13 @@ def test_artifacts_of_one_model_share_a_trial() -> None:
 def test_a_rate_limit_postpones_trials_and_blames_no_artifact() -> None:
     with ArtifactHarness(many([f"org/m{number}" for number in range(20)])) as harness:
         limited = SourceError(UNAVAILABLE, "HTTP 429", pause_seconds=120).because(Cause.RATE_LIMIT)
-        harness.hub.probe_fault = limited
+        harness.hub.probe_error = limited
         set_setting(harness.kube, ENDPOINT, MIRROR)
         harness.advance(10)
         harness.advance(100)
         assert degraded_reasons(harness.kube) == {"Healthy": 20}
         assert probes(harness.hub) <= 4
-        harness.hub.probe_fault = MISSING
+        harness.hub.probe_error = MISSING
         harness.advance(30)
         assert degraded_reasons(harness.kube) == {"RefusedAfterChange": 20}
 
@@ -193,14 +193,14 @@ def test_a_mirror_that_answers_only_429_fails_its_trials(pause: float) -> None:
         limited = SourceError(UNAVAILABLE, "HTTP 429", pause_seconds=pause).because(
             Cause.RATE_LIMIT
         )
-        harness.hub.probe_fault = limited
+        harness.hub.probe_error = limited
         set_setting(harness.kube, ENDPOINT, MIRROR)
         harness.settle()
         for _ in range(10):
             harness.advance(30)
         assert degraded_reasons(harness.kube) == {"FailsAfterChange": 20}
         assert probes(harness.hub) <= 5 * 4  # in each minute, once for each thread
-        harness.hub.probe_fault = None
+        harness.hub.probe_error = None
         harness.advance(pause + 70)
         assert degraded_reasons(harness.kube) == {"Healthy": 20}
 

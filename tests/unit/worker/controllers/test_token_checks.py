@@ -43,7 +43,7 @@ def test_a_token_is_checked_once_for_each_version() -> None:
 def test_a_token_that_expires_is_found_out_for_every_artifact() -> None:
     kube, hub = sharing_a_secret(), FakeHub()
     with ArtifactHarness(kube, hub) as harness:
-        hub.probe_fault, hub.accepted = DENIED, False
+        hub.probe_error, hub.accepted = DENIED, False
         harness.advance(DAY)
         for _ in range(10):
             harness.advance(60)
