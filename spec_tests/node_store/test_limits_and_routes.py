@@ -18,7 +18,7 @@ from emulator.hubs.proxy import Proxy
 from spec_tests import contract
 from spec_tests.authorities import trust
 from spec_tests.contract import ExpectedFile, ExpectedTree, one_file
-from spec_tests.judging import WITH_ADDITION, go_on_without, shortened
+from spec_tests.judging import WITH_ADDITION, go_on_without
 from spec_tests.node_steps import (
     DISK,
     MEGABYTE,
@@ -36,6 +36,7 @@ from spec_tests.node_steps import (
 )
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
+from spec_tests.targets import Inapplicable
 from spec_tests.worlds import TINY, HubRepository, system_authority
 
 GIBIBYTE: Final = 1 << 30
@@ -150,13 +151,12 @@ def test_a_ca_bundle_adds_to_the_systems_authorities(world: World, target: Any) 
             artifact = model_on(world, hub, name)
             ask(world, artifact)
             states.append(ended(world, artifact)["state"])
-    if states[0] != "Ready":  # Two failures would prove nothing.
-        if target.kind == "cluster":
-            go_on_without("a hub that the system's authorities vouch for")
-        else:
-            shortened("the plugin does not trust the authority in SSL_CERT_FILE")
     assert states[1] == states[0], "a download's state with an unrelated bundle, against without"
     assert requests_since(world, before) == [], "requests to the earlier endpoint"
+    if states[0] != "Ready":  # Two failures prove nothing about the bundle.
+        if target.kind != "cluster":  # A plugin may have its system's authorities built in.
+            raise Inapplicable("the plugin does not trust the authority in SSL_CERT_FILE")
+        go_on_without("a hub that the system's authorities vouch for")
 
 
 # watermarks

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
+import sys
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -12,7 +14,7 @@ import pytest
 from spec_tests.levels import LEVELS
 from spec_tests.report.html import as_html
 from spec_tests.report.remedies import remedies
-from spec_tests.report.summary import explanation, overview
+from spec_tests.report.summary import explanation, is_obstacle, overview
 from spec_tests.report.verdicts import OTHER_PART
 from spec_tests.targets import EmulatorOnly, manifest
 from spec_tests.targets.real_time import refusal
@@ -111,3 +113,24 @@ def test_a_failed_wait_names_every_step_since_its_subject_was_last_right():
     assert failure.value.__notes__ == [
         "The steps since it was last as expected:\n1. a store was created\n2. a Setting changed"
     ]
+
+
+WITH_BUILT_IN_AUTHORITIES = """
+import contextlib, sys, pytest
+from spec_tests.targets import in_process
+in_process._trust_system_authority = contextlib.nullcontext
+sys.exit(pytest.main(sys.argv[1:]))
+"""
+
+
+@pytest.mark.slow
+def test_a_plugin_that_ignores_ssl_cert_file_can_complete_its_level(tmp_path):
+    """The contract does not say where the system's authorities come from."""
+    file = "spec_tests/node_store/test_limits_and_routes.py"
+    name = f"{file}::test_a_ca_bundle_adds_to_the_systems_authorities"
+    command = [sys.executable, "-c", WITH_BUILT_IN_AUTHORITIES, name, f"--spec-report={tmp_path}"]
+    subprocess.run(command, cwd=ROOT, check=False)  # noqa: S603 - ours
+    rules = json.loads((tmp_path / "report.json").read_text())["rules"]
+    (test,) = (test for rule in rules for test in rule["tests"] if test["nodeid"] == name)
+    assert "SSL_CERT_FILE" in test["reason"]
+    assert not is_obstacle(test)
