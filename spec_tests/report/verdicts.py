@@ -221,7 +221,7 @@ def expected_breaches(
         tests = by_rule.get(identifier)
         if tests is None:
             yield f"{identifier} is expected to fail and is no rule"
-        elif tests and all(test.of(identifier)[0] is TestOutcome.PASSED for test in tests):
+        elif verdict(identifier, tests, expected=True) is Verdict.PASSED:
             yield f"{identifier} is expected to fail and passes: remove it from the list"
         for test in tests or ():
             outcome, reason = test.of(identifier)

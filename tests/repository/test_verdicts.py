@@ -149,6 +149,18 @@ def test_an_addition_that_is_not_declared_leaves_a_full_pass(suite: pytest.Pytes
     assert verdicts(suite) == ["passed", "unsupported", "unsupported"]
 
 
+def test_an_undeclared_addition_hides_no_stale_expected_failure(suite: pytest.Pytester) -> None:
+    suite.makepyfile(
+        HEAD + "def test_addition(): raise Unsupported('the feature additions is not declared')\n"
+        "@pytest.mark.rule('XX-ONE-01')\ndef test_contract(): pass\n"
+    )
+    (suite.path / "known.toml").write_text('XX-ONE-01 = "mended"\nXX-ONE-02 = "not tried"\n')
+    result = run(suite, "--expected-failures=known.toml")
+    assert [line for line in result.outlines if line.startswith("BREACH")] == [
+        "BREACH XX-ONE-01 is expected to fail and passes: remove it from the list"
+    ]
+
+
 def test_the_manual_lists_each_level_with_its_promise() -> None:
     rows = "\n".join(f"| `{name}` | {level.promise} |" for name, level in LEVELS.items())
     assert rows in (ROOT / "docs/conformance-reports.md").read_text("utf-8")
