@@ -61,6 +61,20 @@ def head_first() -> None:
     delivery.download = download  # type: ignore[assignment]
 
 
+def locates_by_head() -> None:
+    """Follow a file's redirects with HEAD, and fetch it from where they end."""
+    get = requests.Session.get
+
+    def get_located(hub: requests.Session, url: str, **options: Any) -> requests.Response:
+        if not options.get("stream"):
+            return get(hub, url, **options)
+        found = delivery.checked(hub.head(url, allow_redirects=True, timeout=30))
+        token = found.request.headers.get("Authorization")  # None keeps it from another host.
+        return get(hub, found.url, headers={"Authorization": token}, **options)
+
+    requests.Session.get = get_located  # type: ignore[assignment, method-assign]
+
+
 def progress_in_kib() -> None:
     """Report progress in KiB, with two decimals."""
     original = plugin.METHODS[_PUBLISH]
@@ -206,6 +220,7 @@ VARIANTS: Final[dict[str, Callable[[], None]]] = {
     for variant in (
         list_by_folder,
         head_first,
+        locates_by_head,
         progress_in_kib,
         group_writable,
         refusal_log,

@@ -566,9 +566,11 @@
   seen: [csi, api]
   text: >-
     Every file is verified: sha256 for an LFS file, git blob SHA-1 for any other; its size must match; a
-    mismatch discards the file and fails the attempt as IntegrityMismatch.
+    mismatch discards the file and fails the attempt as IntegrityMismatch. A resume does not fill up a partial file
+    that is shorter than its saved hash state says.
   adds: >-
-    The size in a Content-Range must match too. A kept file whose length has changed on disk is not trusted.
+    The size in a Content-Range must match too. No other kept file whose length has changed on disk is trusted either,
+    and the model still arrives.
 
 - id: NS-DL-17
   doc: node-store#download-and-verification

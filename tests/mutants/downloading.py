@@ -45,6 +45,13 @@ def skips_the_hash(original: Any, self: Any, file: Any) -> None:
     original(self, file)
 
 
+@breaks("NS-DL-16")
+@wrapping(Ingest, "_resume_try")
+def pads_a_shortened_file(original: Any, self: Any, entry: Any, path: Path, _: int) -> Any:
+    """Deliberate bug: truncate a kept file to its checkpoint, even if that makes it longer."""
+    return original(self, entry, path, entry.size_bytes)
+
+
 @breaks("NS-DL-23")
 def token_follows_redirects(patch: Patch) -> None:
     patch.setattr(redirects, "same_origin", lambda before, after: True)
