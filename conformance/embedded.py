@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import copy
 import os
+import pickle
 import time
 from collections.abc import Mapping
+from functools import lru_cache
 from importlib import resources
 from pathlib import Path
 from typing import Any, Final, cast
 
 import yaml
 
-from emulator.chart import render
+from emulator import chart
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions
@@ -52,6 +54,17 @@ _YEAR_SECONDS: Final = 365 * 24 * 3600
 def host_fault(error: OSError) -> HostError:
     """Convert an OSError of an emulated mount or disk to the product's exception."""
     return HostError(os.strerror(error.errno or 0), detail=str(error))
+
+
+def render(folder: Path, **options: Any) -> list[Json]:
+    """Return a fresh copy of a chart's objects; `options` are those of `chart.render`."""
+    return cast("list[Json]", pickle.loads(_rendered(folder, pickle.dumps(options))))  # noqa: S301 - our own
+
+
+@lru_cache(maxsize=32)
+def _rendered(folder: Path, options: bytes) -> bytes:
+    """Render once for the hundreds of tests that install the chart with the same values."""
+    return pickle.dumps(chart.render(folder, **pickle.loads(options)))  # noqa: S301 - our own
 
 
 def _token_of(kubeconfig: Path) -> Token:
