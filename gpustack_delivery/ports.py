@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Protocol
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns
 from gpustack_delivery.api_types.resources import Json, Resource
 from gpustack_delivery.redaction import Token
 
@@ -226,13 +226,9 @@ class SourceClient(Protocol):
         """Return the commit that a revision names now, which identifies a fixed set of files."""
 
     def list_tree(
-        self,
-        repository: str,
-        commit: str,
-        token: Token | None,
-        selection: FileSelection | None = None,
+        self, repository: str, commit: str, token: Token | None, selection: FileSelection
     ) -> tuple[ManifestEntry, ...]:
-        """Return the files at a commit that match `selection`, or all files, in any order."""
+        """Return the files at a commit that `selection` takes, in any order."""
 
     def list_present(
         self, repository: str, token: Token | None, patterns: Patterns
@@ -261,9 +257,7 @@ class SourceClient(Protocol):
         """Return a commit's Sigstore bundles that are not among its files, unverified."""
         return ()
 
-    def probe(
-        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
-    ) -> None:
+    def probe(self, repository: str, commit: str, token: Token | None, patterns: Patterns) -> None:
         """Check that the credential can still read a commit, without contacting a content host."""
 
     def accepts(self, token: Token) -> bool:

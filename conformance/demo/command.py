@@ -29,13 +29,12 @@ from conformance.demo.model import (
     open_folder,
     open_repository,
 )
+from conformance.demo.process import interruptible, read_proxies
 from conformance.demo.screen import Screen
 from conformance.demo.steps import run_steps
 from conformance.demo.weights import generate_model
 from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.errors import SourceError, as_host_error
-from gpustack_delivery.host.shutdown import interruptible
-from gpustack_delivery.sources.hub_environment import read_proxies
 
 
 def run(args: argparse.Namespace) -> int:

@@ -13,7 +13,7 @@ from typing import Final, Self
 
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.node_store import SourceAccess
-from gpustack_delivery.api_types.patterns import FileSelection, Patterns
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.addresses import is_repository, unserved_kind
@@ -124,7 +124,7 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
         # Wait less than the commands do, so that the demo falls back quickly without a hub.
         with open_source_client(_KIND, access, hub.ca_pem, slow_servers=SlowServers()) as client:
             commit = client.resolve(selection.repository, selection.revision, hub.token)
-            client.probe(selection.repository, commit, hub.token)
+            client.probe(selection.repository, commit, hub.token, EVERYTHING)
             listed = client.list_tree(selection.repository, commit, hub.token, taken)
     except SourceError as fault:
         raise _explained(fault, selection, hub) from None

@@ -74,8 +74,4 @@ def assign(
         stamped = replace(wanted, transition_time=stored.transition_time)
     if stored is None:
         return (*conditions, stamped)
-    updated = list(conditions)
-    for index, condition in enumerate(conditions):
-        if condition.type == wanted.type:
-            updated[index] = stamped
-    return tuple(updated)
+    return tuple(stamped if one.type == wanted.type else one for one in conditions)

@@ -43,10 +43,10 @@ class ModelVolume:
 
 @dataclass(frozen=True, slots=True)
 class ModelDeployment:
-    """A deployment: the artifact it serves ("" for none), its roles and their InstanceTypes."""
+    """A deployment: the artifact it serves, if any, its roles and their InstanceTypes."""
 
     metadata: Metadata
-    artifact_name: str = ""
+    artifact_name: str | None = None
     instance_types: tuple[str, ...] = ()
     roles: tuple[Role, ...] = ()
     mount_path: str = DEFAULT_MOUNT_PATH
@@ -125,6 +125,6 @@ class InstanceType:
         )
 
 
-def _artifact_name(model: Mapping[str, Any] | None) -> str:
+def _artifact_name(model: Mapping[str, Any] | None) -> str | None:
     reference = (model or {}).get("artifactRef") or {}
-    return str(reference.get("name", ""))
+    return reference.get("name") or None

@@ -22,8 +22,9 @@ from gpustack_delivery.api_types.wire import (
     Key,
     Time,
     Wire,
+    format_time,
+    optional,
     optional_time,
-    write_optional_time,
 )
 
 READY: Final = "Ready"
@@ -228,7 +229,7 @@ class OutageRecord:
     def to_annotations(self) -> Json:
         """Return the annotations for a merge patch, which removes those that are None."""
         return {
-            AVAILABLE_UNTIL_ANNOTATION: write_optional_time(self.available_until),
+            AVAILABLE_UNTIL_ANNOTATION: optional(format_time, self.available_until),
             OUT_OF_SERVICE_ANNOTATION: self.out_of_service or None,
         }
 

@@ -77,11 +77,7 @@ def matches(pattern: str, path: str) -> bool:
 
 def pattern_for(path: str) -> str:
     """Return a pattern for this path that is safe to print: `?` replaces what is unprintable."""
-    pattern = glob.escape(path)
-    for character in set(pattern):
-        if not character.isprintable():
-            pattern = pattern.replace(character, "?")
-    return pattern
+    return "".join(one if one.isprintable() else "?" for one in glob.escape(path))
 
 
 def _may_match(pattern: str, below: str) -> bool:

@@ -16,22 +16,10 @@ from fractions import Fraction
 from math import ceil
 from typing import Final
 
-_BINARY: Final = {
+_BINARY: Final[dict[str, int]] = {
     suffix: 1024**power for power, suffix in enumerate(("Ki", "Mi", "Gi", "Ti", "Pi", "Ei"), 1)
 }
-_DECIMAL: Final = {
-    "n": Fraction(1, 10**9),
-    "u": Fraction(1, 10**6),
-    "m": Fraction(1, 10**3),
-    "": Fraction(1),
-    "k": Fraction(10**3),
-    "M": Fraction(10**6),
-    "G": Fraction(10**9),
-    "T": Fraction(10**12),
-    "P": Fraction(10**15),
-    "E": Fraction(10**18),
-}
-_SCALES: Final = {**{key: Fraction(value) for key, value in _BINARY.items()}, **_DECIMAL}
+_EXPONENTS: Final = {"n": -9, "u": -6, "m": -3, "k": 3, "M": 6, "G": 9, "T": 12, "P": 15, "E": 18}
 # The exponent is limited to three digits, because a huge power of ten is slow to compute.
 _QUANTITY: Final = re.compile(
     r"(?P<number>[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+))"
@@ -53,9 +41,9 @@ def parse(quantity: str | int) -> Fraction:
     if match is None or isinstance(quantity, bool):
         raise ValueError(f"{text[:_MAX_LENGTH]!r} is not a quantity such as 200Gi or 1500M")
     number = Fraction(Decimal(match["number"]))
-    if match["exponent"] is not None:
-        return number * Fraction(10) ** int(match["exponent"])
-    return number * _SCALES[match["suffix"] or ""]
+    if match["suffix"] in _BINARY:
+        return number * _BINARY[match["suffix"]]
+    return number * Fraction(10) ** int(match["exponent"] or _EXPONENTS.get(match["suffix"], 0))
 
 
 def parse_bytes(quantity: str | int) -> int:
@@ -72,10 +60,7 @@ def parse_bytes(quantity: str | int) -> int:
 
 def format_binary(size_bytes: int) -> str:
     """Format bytes with the largest binary suffix that is exact."""
-    suffix = ""
-    scale = 1
-    for name, value in _BINARY.items():
-        if size_bytes and size_bytes % value == 0:
-            suffix = name
-            scale = value
-    return f"{size_bytes // scale}{suffix}"
+    for suffix, scale in reversed(_BINARY.items()):
+        if size_bytes and size_bytes % scale == 0:
+            return f"{size_bytes // scale}{suffix}"
+    return str(size_bytes)

@@ -28,16 +28,10 @@ class Requirement:
 
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Return whether the labels match; an invalid expression matches nothing."""
-        match self.operator:
-            case "In":
-                return labels.get(self.key) in self.values
-            case "NotIn":  # holds for an absent key too
-                return bool(self.values) and labels.get(self.key) not in self.values
-            case "Exists":
-                return not self.values and self.key in labels
-            case "DoesNotExist":
-                return not self.values and self.key not in labels
-        return False
+        if not self.is_valid:
+            return False
+        found = labels.get(self.key) in self.values if self.values else self.key in labels
+        return found if self.operator in {IN, EXISTS} else not found
 
 
 @dataclass(frozen=True, slots=True)

@@ -91,11 +91,6 @@ def optional_time(text: object) -> float | None:
     return parse_time(str(text)) if text else None
 
 
-def write_optional_time(seconds: float | None) -> str | None:
-    """Return the wire form of a time that may be absent."""
-    return optional(format_time, seconds)
-
-
 @dataclass(frozen=True, slots=True)
 class Key:
     """Marks a field whose key is not its name in camel case."""

@@ -26,10 +26,10 @@ from gpustack_delivery.errors import ConfigurationError, NotFoundError
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.ports import Disk
-from gpustack_delivery.store.layout import CacheRoot
+from gpustack_delivery.store.layout import CacheRoot, digest_folders
 from gpustack_delivery.store.owner.client import OwnerClient
 from gpustack_delivery.store.owner.requests import RemovePartial, RemoveTree
-from gpustack_delivery.store.partials import partial_digests, unfinished_imports
+from gpustack_delivery.store.partials import unfinished_imports
 from gpustack_delivery.store.planning import (
     CollectionInputs,
     Verdict,
@@ -126,7 +126,7 @@ def _remove_trees(path: Path, args: argparse.Namespace) -> int:
 def _remove_partials(path: Path, named: Sequence[str], output: str) -> int:
     """Remove the named partial downloads, or all; return 1 if a named one is still running."""
     owner = OwnerClient(path)
-    known = {*partial_digests(owner.root), *unfinished_imports(owner.root)}
+    known = {*digest_folders(owner.root.partial), *unfinished_imports(owner.root)}
     try:
         digests = sorted(select_among(known, named, "no such partial download"))
     except ConfigurationError as error:

@@ -35,7 +35,7 @@ _SYS_MOUNT_SETATTR: Final = 442
 _AT_FDCWD: Final = -100
 _AT_EMPTY_PATH: Final = 0x1000
 _OPEN_TREE_CLONE: Final = 0x1
-_MOVE_MOUNT_F_EMPTY_PATH: Final = 0x4
+_MOVE_MOUNT_EMPTY_PATH: Final = 0x4
 _MOUNT_ATTR_RDONLY_NOSUID_NODEV: Final = 0x1 | 0x2 | 0x4
 
 _FALLOC_FL_KEEP_SIZE: Final = 1
@@ -46,6 +46,7 @@ _FS_IOC_FIEMAP: Final = 0xC020660B
 _FIEMAP: Final = struct.Struct("=QQIIII" + "QQQ16xI12x")  # a request with room for one extent
 _EXTENT_WITHOUT_ADDRESS: Final = 0x2 | 0x100  # unknown, or not aligned to blocks
 
+# ctypes passes an `int` as a C int and `bytes` as a pointer, so only wider numbers need a type.
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 
 
@@ -64,30 +65,12 @@ def attach_read_only(source: Path, target: Path) -> None:
     Raises:
         OSError: the mount failed; ENOSYS on a kernel before 5.12.
     """
-    tree = _syscall(
-        _SYS_OPEN_TREE,
-        ctypes.c_int(_AT_FDCWD),
-        ctypes.c_char_p(os.fsencode(source)),
-        ctypes.c_uint(_OPEN_TREE_CLONE | os.O_CLOEXEC),
-    )
+    tree = _syscall(_SYS_OPEN_TREE, _AT_FDCWD, os.fsencode(source), _OPEN_TREE_CLONE | os.O_CLOEXEC)
     try:
         wanted = _MountAttributes(set=_MOUNT_ATTR_RDONLY_NOSUID_NODEV)
-        _syscall(
-            _SYS_MOUNT_SETATTR,
-            ctypes.c_int(tree),
-            ctypes.c_char_p(b""),
-            ctypes.c_uint(_AT_EMPTY_PATH),
-            ctypes.byref(wanted),
-            ctypes.c_size_t(ctypes.sizeof(wanted)),
-        )
-        _syscall(
-            _SYS_MOVE_MOUNT,
-            ctypes.c_int(tree),
-            ctypes.c_char_p(b""),
-            ctypes.c_int(_AT_FDCWD),
-            ctypes.c_char_p(os.fsencode(target)),
-            ctypes.c_uint(_MOVE_MOUNT_F_EMPTY_PATH),
-        )
+        size = ctypes.c_size_t(ctypes.sizeof(wanted))
+        _syscall(_SYS_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, ctypes.byref(wanted), size)
+        _syscall(_SYS_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_EMPTY_PATH)
     finally:
         os.close(tree)
 
@@ -121,7 +104,7 @@ def unmount(target: Path, *, detach: bool = False) -> None:
     flags = _UMOUNT_NOFOLLOW
     if detach:
         flags |= _MNT_DETACH
-    _check(_libc.umount2(ctypes.c_char_p(os.fsencode(target)), ctypes.c_int(flags)))
+    _call("umount2", os.fsencode(target), flags)
 
 
 def allocate(descriptor: int, offset: int, size: int) -> None:
@@ -133,9 +116,8 @@ def allocate(descriptor: int, offset: int, size: int) -> None:
     Raises:
         OSError: EOPNOTSUPP or ENOSYS if it cannot be done here, ENOSPC if the disk is full.
     """
-    mode = ctypes.c_int(_FALLOC_FL_KEEP_SIZE)
-    start = ctypes.c_int64(offset)
-    _call("fallocate", ctypes.c_int(descriptor), mode, start, ctypes.c_int64(size))
+    span = ctypes.c_int64(offset), ctypes.c_int64(size)
+    _call("fallocate", descriptor, _FALLOC_FL_KEEP_SIZE, *span)
 
 
 def start_writeback(descriptor: int, offset: int, size: int) -> None:
@@ -143,14 +125,9 @@ def start_writeback(descriptor: int, offset: int, size: int) -> None:
 
     Errors are ignored, since fsync reports them later.
     """
+    span = ctypes.c_int64(offset), ctypes.c_int64(size)
     with suppress(OSError):
-        _call(
-            "sync_file_range",
-            ctypes.c_int(descriptor),
-            ctypes.c_int64(offset),
-            ctypes.c_int64(size),
-            ctypes.c_uint(_SYNC_FILE_RANGE_WRITE),
-        )
+        _call("sync_file_range", descriptor, *span, _SYNC_FILE_RANGE_WRITE)
 
 
 def rename_no_replace(source: Path, target: Path) -> None:
@@ -188,14 +165,7 @@ def first_extent(descriptor: int) -> int:
 
 
 def _mount(source: Path, target: Path, flags: int) -> None:
-    result = _libc.mount(
-        ctypes.c_char_p(os.fsencode(source)),
-        ctypes.c_char_p(os.fsencode(target)),
-        None,
-        ctypes.c_ulong(flags),
-        None,
-    )
-    _check(result)
+    _call("mount", os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None)
 
 
 def _call(name: str, *arguments: object) -> None:

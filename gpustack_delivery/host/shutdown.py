@@ -3,7 +3,7 @@
 Python runs signal handlers only on the main thread, but the kernel may deliver a signal to any
 thread. A main thread that is blocked on a lock then never runs the handler. So long-running
 commands use `shutdown_signals`, which blocks the signals in all threads and receives them with
-`sigwait`. Commands that never block for long use `interruptible`, an ordinary handler.
+`sigwait`.
 
 Work in progress gets a few seconds to finish; then `Shutdown.on_timeout` aborts it. Core dumps are
 disabled, because the memory holds credentials.
@@ -26,10 +26,6 @@ _SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 _clock: Final = SystemClock()  # the termination grace period is real time
 
 
-def _nothing() -> None:
-    """Do nothing."""
-
-
 class Shutdown:
     """Waits for a termination signal on a thread of its own, and runs the callbacks.
 
@@ -42,8 +38,8 @@ class Shutdown:
     """
 
     def __init__(self) -> None:
-        self.on_signal: Callable[[], None] = _nothing
-        self.on_timeout: Callable[[], None] = _nothing
+        self.on_signal: Callable[[], None] = lambda: None
+        self.on_timeout: Callable[[], None] = lambda: None
         self._changed = threading.Condition()
         self.requested = False
         self._closed = False
@@ -101,13 +97,3 @@ def shutdown_signals() -> Iterator[Shutdown]:
             pass
         resource.setrlimit(resource.RLIMIT_CORE, (core, most))
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
-
-
-@contextmanager
-def interruptible() -> Iterator[None]:
-    """Make SIGTERM raise KeyboardInterrupt in the main thread, as Ctrl-C does."""
-    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 from urllib.parse import quote, unquote, urlsplit
 
@@ -59,6 +60,9 @@ _NO_RANGES: Final = frozenset({400, 416, 500, 501})
 _PREFIX_BYTES: Final = 8 << 10  # enough for the body of an error response
 _HTML_SUFFIXES: Final = (".html", ".htm")
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
+
+unavailable: Final = partial(SourceError, ResolutionReason.SOURCE_UNAVAILABLE)
+invalid: Final = partial(SourceError, ResolutionReason.INVALID_MANIFEST)
 
 
 def checked_endpoint(endpoint: str) -> str:
@@ -399,19 +403,6 @@ def escaped_repository(repository: str) -> str:
     return "/".join(quote(half, safe="") for half in repository.split("/", 1))
 
 
-def unavailable(
-    message: str, *, detail: str = "", answered: bool = True, pause_seconds: float = 0.0
-) -> SourceError:
-    """Return a `SourceUnavailable` error."""
-    return SourceError(
-        ResolutionReason.SOURCE_UNAVAILABLE,
-        message,
-        detail=detail,
-        answered=answered,
-        pause_seconds=pause_seconds,
-    )
-
-
 def unexpected_response(response: HttpResponse, status_text: str) -> SourceError:
     """Return the error for a response that is neither a success nor a denial.
 
@@ -485,11 +476,6 @@ def accepts_token(http: Http, url: str, token: Token, *, rejections: Container[i
     if response.status >= 300 and not (of_api and response.status in rejections):
         raise refusal_of(response)
     return response.status < 300
-
-
-def invalid(message: str) -> SourceError:
-    """Return an `InvalidManifest` error."""
-    return SourceError(ResolutionReason.INVALID_MANIFEST, message)
 
 
 def revision_not_found() -> SourceError:

@@ -16,7 +16,7 @@ from typing import Any, Final
 from urllib.parse import urljoin
 
 from gpustack_delivery.api_types.manifest import ManifestEntry, is_digest, scoped_digest
-from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Omission, Patterns
+from gpustack_delivery.api_types.patterns import FileSelection, Omission, Patterns
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.registries import REPOSITORY, REVISION
 from gpustack_delivery.causes import Cause, is_web_page
@@ -90,11 +90,7 @@ class Registries(SourceClient):
         return _digest(self.manifest(repository, revision, token))
 
     def list_tree(
-        self,
-        repository: str,
-        commit: str,
-        token: Token | None,
-        selection: FileSelection | None = None,
+        self, repository: str, commit: str, token: Token | None, selection: FileSelection
     ) -> tuple[ManifestEntry, ...]:
         """Return a file for each selected layer of the OCI manifest with the digest `commit`."""
         manifest = decode(self.manifest(repository, commit, token), dict)
@@ -112,7 +108,6 @@ class Registries(SourceClient):
         if not isinstance(layers, list):
             raise invalid(f"the manifest has no layers; {_REPACK}")
         registry = repository.partition("/")[0]
-        selection = selection or FileSelection()
         title = str(_annotations(config).get(_TITLE, ""))
         if title and selection.patterns.keeps(title):
             selection.omitted[title] = Omission.CONFIG_BLOB
@@ -141,9 +136,7 @@ class Registries(SourceClient):
         for_each(read, filled[:1])  # logs in once, before the many requests
         for_each(read, filled[1:])
 
-    def probe(
-        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
-    ) -> None:
+    def probe(self, repository: str, commit: str, token: Token | None, patterns: Patterns) -> None:
         """Check that the credential can still read the OCI manifest."""
         self.manifest(repository, commit, token)
 
@@ -266,10 +259,8 @@ def _digests(descriptors: Any, media_type: str = "") -> list[str]:
 
 
 def _path(notes: dict[str, Any]) -> Any:
-    for key in _PATHS:
-        if notes.get(key):
-            return notes[key]
-    return ""
+    """Return the annotation that names a layer's file, or None."""
+    return next(filter(None, map(notes.get, _PATHS)), None)
 
 
 def _annotations(descriptor: Any) -> dict[str, Any]:
@@ -288,7 +279,7 @@ def _is_archive(media_type: str, notes: dict[str, Any]) -> bool:
 def _is_taken(layer: Any, selection: FileSelection) -> bool:
     notes = _annotations(layer)
     patterns = selection.patterns
-    path = str(_path(notes)).removeprefix("./")
+    path = str(_path(notes) or "").removeprefix("./")
     # A packed folder may hold files that the patterns keep, although they do not keep its name.
     if notes.get(_PACKED_FOLDER) == "true" and not patterns.ignores(path):
         return selection.enters(path)
@@ -313,7 +304,7 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
         digest = layer["digest"]
         path = _path(notes)
         packed = _is_archive(layer["mediaType"], notes)
-        readable = isinstance(path, str) and type(size) is int and is_digest(digest)
+        readable = isinstance(path, str | None) and type(size) is int and is_digest(digest)
     except (AttributeError, KeyError, TypeError):
         readable = False
     if not readable:

@@ -17,7 +17,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.threads import start
 from gpustack_delivery.net.open_requests import OpenRequest, tracked_by
 from gpustack_delivery.ports import Clock
@@ -50,12 +49,8 @@ class SourceTimeouts:
         self._clock = clock
         self._changed = threading.Condition()
         self._open_requests: set[SourceCall] = set()
-        self._aborted = False
-
-    @property
-    def aborted(self) -> bool:
-        """Return whether `end` has aborted all current and future operations."""
-        return self._aborted
+        self.aborted = False
+        """Whether `end` has aborted all current and future operations."""
 
     @contextmanager
     def source_call(self) -> Iterator[SourceCall]:
@@ -73,18 +68,14 @@ class SourceTimeouts:
             self._open_requests.add(open_request)
         try:
             start(watcher)
-        except HostError:
-            with self._changed:
-                self._open_requests.remove(open_request)
-            raise
-        try:
             with tracked_by(open_request):
                 yield open_request
         finally:
             with self._changed:
                 self._open_requests.remove(open_request)
                 self._changed.notify_all()
-            watcher.join()
+            if watcher.ident is not None:
+                watcher.join()
 
     def interrupt(self) -> None:
         """Abort the current operations, but no later ones."""
@@ -96,12 +87,12 @@ class SourceTimeouts:
     def end(self) -> None:
         """Abort all current and future operations."""
         with self._changed:
-            self._aborted = True
+            self.aborted = True
             self._changed.notify_all()
 
     def _watch(self, open_request: SourceCall, began: float) -> None:
         def ended() -> bool:
-            return self._aborted or open_request not in self._open_requests
+            return self.aborted or open_request not in self._open_requests
 
         with self._changed:
             answered = 0

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.node_store import ByteSource
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.decisions.node import reporting
 from gpustack_delivery.download.limits import Bandwidth
 from gpustack_delivery.download.plan import FilePlan
@@ -123,7 +124,9 @@ def checks_the_listing_after_the_download(patch: Patch) -> None:
     def listed(self: Any, hub: Any) -> Manifest:
         repository = self.grant.source.repository
         commit = self.grant.resolved.revision
-        found = hub.list_tree(repository, commit, self.attempt.credential(self.grant))
+        found = hub.list_tree(
+            repository, commit, self.attempt.credential(self.grant), FileSelection()
+        )
         return Manifest.of(self.grant.patterns.filter(found))
 
     fill = attempt_steps.AttemptSteps._fill

@@ -141,7 +141,7 @@ def unmounts_only_what_it_mounted(
 def rebuilds_references_without_the_mount_table(self: Any, _table: Any) -> frozenset[str]:
     found = (_read(path) for path in self._root.references.glob("*.json"))
     self._by_target = {each.target: each for each in found if each}
-    self._rebuilt = True
+    self.rebuilt = True
     return frozenset()
 
 

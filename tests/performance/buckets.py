@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.api_types.sources.buckets import ACCESS_KEY
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.buckets.client import Buckets
@@ -74,7 +75,7 @@ def publish(
     with closing(Http(environment={})) as http:
         hub = Buckets(minio.entry, http)
         commit = hub.resolve(repository, "", key)
-        digest = Manifest.of(hub.list_tree(repository, commit, key)).digest
+        digest = Manifest.of(hub.list_tree(repository, commit, key, FileSelection())).digest
     artifact = testbed.artifact("model", _SOURCE, digest)
     testbed.world.stand_in.resolve(artifact, commit)
     source = HubRepository(repository, minio.url, commit, None, files)

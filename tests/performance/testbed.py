@@ -18,6 +18,7 @@ from typing import Any, Final
 from emulator.folders import remove_folder
 from emulator.hubs import HuggingFaceHub, LfsRule
 from gpustack_delivery.api_types import manifest as manifests
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.decisions.node.waiting import CALL_SECONDS
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.huggingface import HuggingFace
@@ -257,7 +258,7 @@ class Testbed:
 def _digest(repository: str, hub: HuggingFaceHub, commit: str) -> str:
     http = Http(ca_pem=hub.ca_pem or "", environment={})
     try:
-        entries = HuggingFace(hub.url, http).list_tree(repository, commit, None)
+        entries = HuggingFace(hub.url, http).list_tree(repository, commit, None, FileSelection())
         return manifests.Manifest.of(entries).digest
     finally:
         http.close()

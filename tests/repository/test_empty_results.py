@@ -11,6 +11,7 @@ import pytest
 from tests.repository.tree import sources
 
 PIECES_OF_TEXT: Final = {
+    "api_types.node_store.ca_bundle_of",
     "cli.doctor.certificate._read",
     "cli.doctor.sources._ca_bundle",
     "cli.doctor.sources._files",
@@ -35,11 +36,7 @@ FIELDS: Final = {
     "decisions.node.configuration._threshold",
     "decisions.setting_parsers.parse_config_map",
     "decisions.setting_parsers.parse_proxy",
-    "sources.hub_environment.read",
-    "sources.oci._path",
     "api_types.artifact.digest",
-    "api_types.consumers._artifact_name",
-    "api_types.node_store.ca_bundle_of",
     "worker.controllers.artifacts._connection",
     "worker.public_api.tables._object_name",
     "worker.public_api.targets.parameter",

@@ -13,6 +13,7 @@ from conformance.embedded import CHART
 from emulator.cluster import Cluster
 from emulator.hubs import LfsRule
 from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.sources.huggingface import HuggingFace
 from spec_tests.waiting import eventually
@@ -145,7 +146,7 @@ class SoakCluster:
         self.hub.add_repository(repository, files, lfs=LfsRule(patterns=("*.safetensors",)))
         hub = HuggingFace(self.hub.url, self._http)
         commit = hub.resolve(repository, "main", None)
-        manifest = Manifest.of(hub.list_tree(repository, commit, None))
+        manifest = Manifest.of(hub.list_tree(repository, commit, None, FileSelection()))
         digest = manifest.digest
         artifact = self.cluster.client.create(
             {

@@ -161,7 +161,7 @@ def _records_trusted(patch: Patch) -> None:
     def rebuilt(self: Any, _: Iterable[Any]) -> frozenset[str]:
         found = [references._read(path) for path in self._root.references.glob("*.json")]
         self._by_target = {reference.target: reference for reference in found if reference}
-        self._rebuilt = True
+        self.rebuilt = True
         return frozenset()
 
     patch.setattr(references.References, "rebuild", rebuilt)

@@ -12,6 +12,7 @@ from functools import partial
 import pytest
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection
 from gpustack_delivery.causes import AT_CONTENT_HOST, OF_ARTIFACT, OF_NODE, Cause, remedy
 from gpustack_delivery.decisions.node.reporting import failure_message
 from gpustack_delivery.download.origin import Origin as Download
@@ -114,8 +115,8 @@ class Asked:
             yield lambda: hub.read_file(repository, commit, FILE, None)
             return
         yield lambda: hub.resolve(repository, "main", None)
-        yield lambda: hub.probe(repository, commit, None)
-        yield lambda: hub.list_tree(repository, commit, None)
+        yield lambda: hub.probe(repository, commit, None, EVERYTHING)
+        yield lambda: hub.list_tree(repository, commit, None, FileSelection())
 
     def download(self) -> AttemptError:
         """Request a file as a node does, and return the failure."""

@@ -112,10 +112,11 @@ class Restarts:
         # A deployment replaces a Pod only while its artifact is resolved, even if the Pod does not
         # mount that: the engine may download it, or the deployment may have named another before.
         owner = self.deployment(needs.deployment, namespace) if needs.deployment else None
-        name = owner.artifact_name if owner else ""
+        name = owner.artifact_name if owner else None
+        if name is None or any(volume.artifact == name for volume in needs.volumes):
+            return
         artifact = self.artifacts.get((namespace, name))
-        is_judged = not name or any(volume.artifact == name for volume in needs.volumes)
-        if not (is_judged or (artifact and artifact.status.is_resolved)):
+        if not (artifact and artifact.status.is_resolved):
             cause = Obstacle.ARTIFACT_REVOKED if artifact else Obstacle.ARTIFACT_DELETED
             why = f"its ModelDeployment creates no Pod until the ModelArtifact {name} is resolved"
             yield Hindrance(cause, why, VolumeAttributes(name, by_name=True))

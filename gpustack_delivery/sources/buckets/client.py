@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Final
 
 from gpustack_delivery.api_types.manifest import ManifestEntry, scoped_digest
-from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.buckets import Folder
 from gpustack_delivery.causes import Cause, is_web_page
@@ -97,11 +97,7 @@ class Buckets(SourceClient):
         return commit
 
     def list_tree(
-        self,
-        repository: str,
-        commit: str,
-        token: Token | None,
-        selection: FileSelection | None = None,
+        self, repository: str, commit: str, token: Token | None, selection: FileSelection
     ) -> tuple[ManifestEntry, ...]:
         """Return the selected files, with digests from the checksum file and sizes from a listing.
 
@@ -109,7 +105,6 @@ class Buckets(SourceClient):
         detects that by the manifest's digest.
         """
         bucket = self.open(repository, token)
-        selection = selection or FileSelection()
         url = _checksum_url(commit)
         try:
             name, content = self._checksum_file(repository, url, token)
@@ -176,9 +171,7 @@ class Buckets(SourceClient):
 
         for_each(read, [entry for entry in files if entry.size_bytes])
 
-    def probe(
-        self, repository: str, commit: str, token: Token | None, patterns: Patterns = EVERYTHING
-    ) -> None:
+    def probe(self, repository: str, commit: str, token: Token | None, patterns: Patterns) -> None:
         """Check that the checksum file can be read."""
         self._checksum_file(repository, _checksum_url(commit), token)
 

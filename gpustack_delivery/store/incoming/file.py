@@ -74,9 +74,9 @@ class _Held:
 class IncomingFile:
     """Writes, hashes and checkpoints one file. If the file is restarted, a new object takes over.
 
-    The offsets always satisfy `_saved <= _hashed <= _appended <= _received`. These are the last
-    durable checkpoint, the bytes hashed, the bytes written, and the bytes that have arrived without
-    a gap.
+    The offsets always satisfy `_saved <= hashed_bytes <= _appended <= _received`. These are the
+    last durable checkpoint, the bytes hashed, the bytes written, and the bytes that have arrived
+    without a gap.
 
     `_lock` guards the pieces, the offsets other than `_saved`, the next checkpoint, `_accepted`,
     and the flags that mark a stage as running. It is never held during disk I/O or hashing.
@@ -104,16 +104,16 @@ class IncomingFile:
         self._workers = workers
         self._grew = grew
         if resumed is None:
-            self._hashed = 0
+            self.hashed_bytes = 0
             self._hasher = workers.hashing.start(entry.algorithm, entry.size_bytes)
         else:
-            self._hashed, self._hasher = resumed
+            self.hashed_bytes, self._hasher = resumed
         self._lock = threading.Lock()
         self._pieces: dict[int, _Held] = {}  # keyed by start offset
-        self._received = self._hashed
-        self._appended = self._hashed
-        self._offered = self._hashed
-        self._saved = self._hashed
+        self._received = self.hashed_bytes
+        self._appended = self.hashed_bytes
+        self._offered = self.hashed_bytes
+        self._saved = self.hashed_bytes
         self._limit = entry.size_bytes  # pieces at or after this offset are dropped
         self._appending = False
         self._hashing = False
@@ -127,11 +127,6 @@ class IncomingFile:
         self.spared = False
         """Whether the last checkpoint stays as it is, and outlasts a `discard`."""
         self.ended = False
-
-    @property
-    def hashed_bytes(self) -> int:
-        """Return how many bytes have been hashed."""
-        return self._hashed
 
     def hexdigest(self) -> str:
         """Return the file's hash. Call this only after all of its bytes are hashed."""
@@ -209,7 +204,7 @@ class IncomingFile:
             False if no piece is ready. The hashing stage then ends until `append_next` restarts it.
         """
         with self._lock:
-            start = self._hashed
+            start = self.hashed_bytes
             if start == self._appended:
                 self._hashing = False
                 return False
@@ -218,7 +213,7 @@ class IncomingFile:
                 return False
             self._hasher.update(view)
         with self._lock:
-            self._hashed += len(view)
+            self.hashed_bytes += len(view)
             self._release(start)
         return True
 
@@ -231,7 +226,7 @@ class IncomingFile:
         Rule: PS-CLI-02.
         """
         least = self._workers.checkpoint_bytes
-        distance = self._hashed - self._offered
+        distance = self.hashed_bytes - self._offered
         at_limit = distance + self._workers.buffer_bytes > 4 * least
         due = at_limit or distance >= max(self.entry.size_bytes // 64, least)
         if self.spared or not due:
@@ -240,8 +235,8 @@ class IncomingFile:
         if state is None:
             return False
         with self._lock:
-            self._offered = self._hashed
-            self._newest = Checkpoint(self._hashed, state)
+            self._offered = self.hashed_bytes
+            self._newest = Checkpoint(self.hashed_bytes, state)
             begins = not self._saving
             self._saving = True
         return begins
@@ -255,7 +250,7 @@ class IncomingFile:
         if checkpoint is None:
             return False
         with self._disk_lock:
-            if not self.ended and self._hashed < self.entry.size_bytes:
+            if not self.ended and self.hashed_bytes < self.entry.size_bytes:
                 self._save(checkpoint)
         return True
 
@@ -367,7 +362,7 @@ class IncomingFile:
 
     def _stop(self) -> None:
         """Truncate the file to its resumable part and checkpoint that, or else delete it."""
-        kept = self._hashed
+        kept = self.hashed_bytes
         if self._sync_failed or kept == self.entry.size_bytes:
             kept = self._saved
         try:

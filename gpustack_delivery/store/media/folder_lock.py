@@ -27,7 +27,7 @@ from typing import Final
 
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.files import set_mode
-from gpustack_delivery.waiting import wait_until
+from gpustack_delivery.waiting import ClockEvent
 
 LOCK: Final = ".pull-lock"
 ABANDONED_SECONDS: Final = 60.0
@@ -65,7 +65,6 @@ def lock_folder(folder: Path, clock: Clock, waiting: Callable[[], None] | None) 
 def _create(folder: int, clock: Clock, waiting: Callable[[], None] | None) -> int:
     """Create the lock file once no live process holds it, and return its descriptor."""
     holder = _Holder(folder, clock)
-    pause = threading.Condition()
     while True:
         with suppress(FileExistsError):
             return os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=folder)
@@ -74,8 +73,7 @@ def _create(folder: int, clock: Clock, waiting: Callable[[], None] | None) -> in
         if waiting is None:
             raise BlockingIOError
         waiting()
-        with pause:
-            clock.wait(pause, _POLL_SECONDS)
+        ClockEvent(clock).wait(_POLL_SECONDS)
 
 
 class _Holder:
@@ -135,8 +133,7 @@ class _Holder:
 @contextmanager
 def _renewed(descriptor: int, clock: Clock) -> Iterator[None]:
     """Rewrite the lock file periodically on a thread, to show that its holder is alive."""
-    changed = threading.Condition()
-    ended = threading.Event()
+    ended = ClockEvent(clock)
     numbers = count()
     holder = b"%s %d" % (_mount_of(descriptor), secrets.randbits(64))
 
@@ -146,9 +143,8 @@ def _renewed(descriptor: int, clock: Clock) -> Iterator[None]:
             os.fsync(descriptor)  # otherwise NFS may not send the write to the server
 
     def keep() -> None:
-        with changed:
-            while not wait_until(clock, changed, ended.is_set, clock.monotonic() + _RENEW_SECONDS):
-                renew()
+        while not ended.wait(_RENEW_SECONDS):
+            renew()
 
     renew()
     thread = threading.Thread(target=keep, name="pull-lock", daemon=True)
@@ -157,8 +153,6 @@ def _renewed(descriptor: int, clock: Clock) -> Iterator[None]:
         yield
     finally:
         ended.set()
-        with changed:
-            changed.notify()
         thread.join()
 
 

@@ -15,12 +15,14 @@ listing.
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import IO, Final, Protocol
+from typing import IO, Final
 
 from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.store.files import FILE_MODE, make_folders
@@ -31,32 +33,18 @@ COPY_BYTES: Final = 1 << 20
 PIPE: Final = "-"
 _COMPRESSED: Final = (".gz", ".tgz", ".bz2", ".xz", ".zst", ".zip", ".7z", ".rar")
 
-
-class MediumWriter(Protocol):
-    """Writes the files of an export, a folder or a tar archive, in order."""
-
-    def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
-        """Add a file to the export, reading `content` to its end."""
+AddFile = Callable[[str, int, IO[bytes]], None]
+"""Adds a file to an export, given its name, its size, and its content, which is read to its end."""
+Members = Generator[tuple[str, int, IO[bytes]], None, None]
+"""The name, size and content of each file of an export. Read the content before advancing."""
 
 
-class MediumReader(Protocol):
-    """Reads the files of an export, a folder or a tar archive, in order."""
-
-    def members(self) -> Iterator[tuple[str, int, IO[bytes]]]:
-        """Yield each file's name, size and content; read the content before advancing."""
-
-
-class _FolderWriter:
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-
-    def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
-        path = self._folder / name
-        make_folders(path.parent)
-        # The temporary file is outside `tree`, because a model may have a file of any name.
-        with _replacing(path, self._folder / Path(name).parts[0] / ".unfinished") as file:
-            while chunk := content.read(COPY_BYTES):
-                file.write(chunk)
+def _add_to_folder(folder: Path, name: str, _size_bytes: int, content: IO[bytes]) -> None:
+    path = folder / name
+    make_folders(path.parent)
+    # The temporary file is outside `tree`, because a model may have a file of any name.
+    with _replacing(path, folder / Path(name).parts[0] / ".unfinished") as file:
+        shutil.copyfileobj(content, file, COPY_BYTES)
 
 
 @contextmanager
@@ -73,19 +61,15 @@ def _replacing(path: Path, temporary: Path) -> Iterator[IO[bytes]]:
             temporary.unlink()
 
 
-class _ArchiveWriter:
-    def __init__(self, archive: tarfile.TarFile) -> None:
-        self._archive = archive
-
-    def add(self, name: str, size_bytes: int, content: IO[bytes]) -> None:
-        member = tarfile.TarInfo(name)
-        member.size = size_bytes
-        member.mode = FILE_MODE
-        self._archive.addfile(member, content)
+def _add_to_tar(archive: tarfile.TarFile, name: str, size_bytes: int, content: IO[bytes]) -> None:
+    member = tarfile.TarInfo(name)
+    member.size = size_bytes
+    member.mode = FILE_MODE
+    archive.addfile(member, content)
 
 
 @contextmanager
-def write_medium(target: str) -> Iterator[MediumWriter]:
+def write_medium(target: str) -> Iterator[AddFile]:
     """Open an export for writing.
 
     The target `-` is standard output, a name that ends in `.tar` is an archive, and any other name
@@ -105,14 +89,14 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
         raise ConfigurationError(f"archives are not compressed: name a folder or a .tar: {target}")
     if target == PIPE:
         with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
-            yield _ArchiveWriter(archive)
+            yield partial(_add_to_tar, archive)
         sys.stdout.buffer.flush()
     elif target.lower().endswith(".tar"):
         with (
             _replacing(Path(target), Path(f"{target}.unfinished")) as file,
             tarfile.open(fileobj=file, mode="w|") as archive,
         ):
-            yield _ArchiveWriter(archive)
+            yield partial(_add_to_tar, archive)
     else:
         try:
             Path(target).mkdir(parents=True, exist_ok=True)
@@ -120,4 +104,4 @@ def write_medium(target: str) -> Iterator[MediumWriter]:
             raise ConfigurationError(
                 f"{target} is not a folder: name one, or NAME.tar for an archive"
             ) from None
-        yield _FolderWriter(Path(target))
+        yield partial(_add_to_folder, Path(target))

@@ -13,10 +13,10 @@ from gpustack_delivery.api_types.quantity import format_binary, parse, parse_byt
 from gpustack_delivery.api_types.wire import (
     format_micro_time,
     format_time,
+    optional,
     optional_time,
     parse_time,
     present,
-    write_optional_time,
 )
 
 
@@ -111,8 +111,8 @@ def test_times_have_whole_seconds_and_need_a_zone() -> None:
     assert parse_time("2026-09-25T08:00:00+02:00") == 1790316000
     assert optional_time(None) is None
     assert optional_time("1970-01-01T00:00:01Z") == 1
-    assert write_optional_time(None) is None
-    assert write_optional_time(1) == "1970-01-01T00:00:01Z"
+    assert optional(format_time, None) is None
+    assert optional(format_time, 1) == "1970-01-01T00:00:01Z"
     with pytest.raises(ValueError, match="no zone"):
         parse_time("2026-09-25T08:00:00")
 

@@ -43,6 +43,6 @@ def test_an_instance_type_says_which_nodes_it_covers() -> None:
 
 
 def test_an_object_without_a_spec_uses_nothing() -> None:
-    assert ModelDeployment.from_wire({}).artifact_name == ""
+    assert ModelDeployment.from_wire({}).artifact_name is None
     assert Instance.from_wire({}).artifact_names == ()
     assert not InstanceType.from_wire({}).acceleratable

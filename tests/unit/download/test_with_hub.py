@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from emulator.hubs import HuggingFaceHub, HuggingFaceQuirks, ModelScopeHub, ModelScopeQuirks, Reset
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.download import locations
 from gpustack_delivery.sources.huggingface import HuggingFace
 from gpustack_delivery.sources.modelscope import ModelScope
@@ -52,7 +53,7 @@ def test_a_download_survives_connection_resets(
         api = client(hub.url, engine.http)
         commit = api.resolve("org/model", branch, None)
         engine.url_of = partial(api.file_url, "org/model", commit)
-        targets = api.list_tree("org/model", commit, None)
+        targets = api.list_tree("org/model", commit, None, FileSelection())
         rule = hub.faults.add(Reset(offset=SEGMENT * 3 + 7), path="*#1.safetensors", times=2)
         engine.fetch(*targets)
     assert rule.hits

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from gpustack_delivery.host import shutdown as adapter
-from gpustack_delivery.host.shutdown import interruptible, shutdown_signals
+from gpustack_delivery.host.shutdown import shutdown_signals
 from spec_tests.waiting import eventually
 
 
@@ -54,11 +54,3 @@ def test_new_threads_block_the_signals() -> None:
         thread.start()
         thread.join()
     assert {signal.SIGTERM, signal.SIGINT} <= held[0]
-
-
-def test_sigterm_interrupts_like_ctrl_c() -> None:
-    """SIGTERM raises KeyboardInterrupt, and the old handler is restored."""
-    before = signal.getsignal(signal.SIGTERM)
-    with pytest.raises(KeyboardInterrupt), interruptible():
-        signal.raise_signal(signal.SIGTERM)
-    assert signal.getsignal(signal.SIGTERM) is before

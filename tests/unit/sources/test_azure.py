@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.api_types.patterns import EVERYTHING, Omission
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Omission
 from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.api_types.sources.containers import CREDENTIAL, SAS_KEY, sas_query
 from gpustack_delivery.api_types.sources.expiry import expiry_of
@@ -124,7 +124,7 @@ def test_blobs_with_the_same_etag_and_claimed_hash_are_not_reused_for_each_other
         wire.respond(200, page(blob("mine"), blob("theirs")) if "comp=" in seen.target else sums)
 
     with account(answer) as (hub, _, _):
-        mine, theirs = hub.list_tree(FOLDER, "", SAS)
+        mine, theirs = hub.list_tree(FOLDER, "", SAS, FileSelection())
     assert mine.content != theirs.content
 
 

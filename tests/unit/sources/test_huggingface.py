@@ -11,6 +11,7 @@ import requests
 import responses
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection
 from gpustack_delivery.errors import ConfigurationError, ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import SourceClient
@@ -49,8 +50,8 @@ def large(path: str, oid: str = SHA256, size: int = 3) -> dict[str, Any]:
 
 CALLS: dict[str, Callable[[SourceClient], object]] = {
     "resolve": lambda hub: hub.resolve("org/model", "main", TOKEN),
-    "list_tree": lambda hub: hub.list_tree("org/model", COMMIT, TOKEN),
-    "probe": lambda hub: hub.probe("org/model", COMMIT, TOKEN),
+    "list_tree": lambda hub: hub.list_tree("org/model", COMMIT, TOKEN, FileSelection()),
+    "probe": lambda hub: hub.probe("org/model", COMMIT, TOKEN, EVERYTHING),
 }
 FIRST = {"resolve": f"{MODELS}/revision/main", "list_tree": TREE, "probe": TREE}
 

@@ -9,6 +9,7 @@ import responses
 
 from emulator.hubs import HuggingFaceHub, HuggingFaceQuirks, Rewrite, Status
 from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import SourceClient
@@ -49,7 +50,7 @@ def test_a_link_to_the_public_hub_is_rewritten_to_the_mirror(
     link = f'<{public}{tree}?recursive=true&cursor=2>; rel="next"'
     web.get(f"{endpoint}{tree}?recursive=true", json=[file("1")], headers={"Link": link})
     web.get(f"{endpoint}{tree}?recursive=true&cursor=2", json=[file("2")])
-    entries = HuggingFace(endpoint, http).list_tree("org/model", COMMIT, TOKEN)
+    entries = HuggingFace(endpoint, http).list_tree("org/model", COMMIT, TOKEN, FileSelection())
     assert [entry.path for entry in entries] == ["1", "2"]
 
 
@@ -60,7 +61,7 @@ def test_a_mirrors_token_does_not_follow_a_link_to_the_public_hub(
     link = "<https://huggingface.co/login?next=2>; rel=next"
     web.get(TREE, json=[file("1")], headers={"Link": link})
     with pytest.raises(SourceError, match="on another host"):
-        hub.list_tree("org/model", COMMIT, TOKEN)
+        hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())
 
 
 def folder(path: str) -> dict[str, Any]:
@@ -75,7 +76,7 @@ def test_folders_are_listed_if_recursive_is_ignored(
     web.get(f"{TREE}/a%20%231", json=[folder("a #1/d"), file("a #1/e")])
     web.get(f"{TREE}/a%20%231/d", json=[file("a #1/d/f")])
     web.get(f"{TREE}/c", json=[file("c/g")])
-    paths = {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)}
+    paths = {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())}
     assert paths == {"b", "a #1/e", "a #1/d/f", "c/g"}
 
 
@@ -94,7 +95,7 @@ def test_a_repeated_page_is_reported(hub: SourceClient, web: responses.RequestsM
     """A cache that ignores the query returns the first page forever."""
     web.get(TREE, json=[file("1")], headers={"Link": "<?cursor=2>; rel=next"})
     with pytest.raises(SourceError, match="the parameter cursor"):
-        hub.list_tree("org/model", COMMIT, TOKEN)
+        hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())
 
 
 @pytest.mark.parametrize("cut", [0, 17, 50, 1024])
@@ -107,7 +108,7 @@ def test_a_truncated_listing_is_detected(
     web.get(TREE, json=[file(f"{number:02}") for number in range(cut)])
     commit = hub.resolve("org/model", "main", None)
     with pytest.raises(SourceError, match=f"lacks 2 that the revision has, such as '{cut:02}'"):
-        hub.list_tree("org/model", commit, None)
+        hub.list_tree("org/model", commit, None, FileSelection())
 
 
 def test_stale_revision_details_do_not_fail_a_listing(
@@ -119,7 +120,9 @@ def test_stale_revision_details_do_not_fail_a_listing(
     """
     web.get(f"{MODELS}/revision/main", json={"sha": COMMIT, "siblings": [{"rfilename": "old"}]})
     web.get(TREE, json=[file("new")])
-    (entry,) = hub.list_tree("org/model", hub.resolve("org/model", "main", None), None)
+    (entry,) = hub.list_tree(
+        "org/model", hub.resolve("org/model", "main", None), None, FileSelection()
+    )
     assert entry.path == "new"
 
 
@@ -129,7 +132,7 @@ def test_a_repeated_page_with_a_new_cursor_is_reported(
     for number in range(2):
         web.get(TREE, json=[file("1")], headers={"Link": f"<?cursor={number}>; rel=next"})
     with pytest.raises(SourceError, match="the parameter cursor"):
-        hub.list_tree("org/model", COMMIT, TOKEN)
+        hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())
 
 
 @pytest.mark.parametrize("empty", [3, 50])
@@ -141,7 +144,7 @@ def test_a_few_empty_pages_are_skipped_and_many_end_the_listing(
             listed = [file("1")] if number == 0 else []
             web.get(TREE, json=listed, headers={"Link": f"<?cursor={number}>; rel=next"})
         web.get(TREE, json=[file("2")])
-        paths = [entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)]
+        paths = [entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())]
         if empty == 3:
             assert paths == ["1", "2"]
         else:
@@ -157,13 +160,13 @@ def test_without_tree_files_come_from_the_revision(
     heavy = blob | {"rfilename": "b/c", "lfs": {"sha256": SHA256, "size": 3, "pointerSize": 130}}
     web.get(TREE, status=status)
     web.get(f"{MODELS}/revision/{COMMIT}", json={"sha": COMMIT, "siblings": [blob, heavy]})
-    assert hub.list_tree("org/model", COMMIT, TOKEN) == (
+    assert hub.list_tree("org/model", COMMIT, TOKEN, FileSelection()) == (
         ManifestEntry("a", 3, f"gitsha1:{BLOB}"),
         ManifestEntry("b/c", 3, f"sha256:{SHA256}"),
     )
     web.head(f"{HUB}/org/model/resolve/{COMMIT}/a")
     web.get(f"{HUB}/org/model/resolve/{COMMIT}/a", status=206)
-    hub.probe("org/model", COMMIT, TOKEN)
+    hub.probe("org/model", COMMIT, TOKEN, EVERYTHING)
 
 
 @pytest.mark.parametrize("has_head", [True, False])
@@ -191,7 +194,7 @@ def test_missing_digests_come_from_file_headers(
             else:
                 web.get(url, status=416, headers=headers | {"Content-Range": "bytes */0"})
     web.head(f"{HUB}/org/model/resolve/{COMMIT}/d", status=302, headers=large)
-    assert hub.list_tree("org/model", COMMIT, TOKEN) == (
+    assert hub.list_tree("org/model", COMMIT, TOKEN, FileSelection()) == (
         ManifestEntry("a", 3, f"gitsha1:{BLOB}"),
         ManifestEntry("b/c", 0, f"gitsha1:{BLOB}"),
         ManifestEntry("d", 7, f"sha256:{SHA256}"),
@@ -214,7 +217,7 @@ def test_a_missing_tree_endpoint_is_reported(
     if "size" not in str(details) and "siblings" in details:
         web.head(f"{HUB}/org/model/resolve/{COMMIT}/a")
     with pytest.raises(SourceError, match=r"tree API, which lists files.*: HTTP") as caught:
-        hub.list_tree("org/model", COMMIT, TOKEN)
+        hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())
     assert caught.value.reason is UNAVAILABLE
 
 
@@ -290,7 +293,7 @@ def test_a_rejected_recursive_parameter_is_dropped(
     for url, listed in ((TREE, [folder("a"), file("b")]), (f"{TREE}/a", [file("a/c")])):
         web.get(url, status=400, match=[query({"recursive": "true"})])
         web.get(url, json=listed, match=[query({})])
-    paths = [entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)]
+    paths = [entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())]
     assert paths == ["b", "a/c"]
 
 
@@ -302,7 +305,7 @@ def test_a_link_to_an_internal_port_is_rewritten(
     link = f"<{TREE.replace(HUB, origin)}?cursor=2>; rel=next"
     web.get(TREE, json=[file("1")], headers={"Link": link})
     web.get(f"{TREE}?cursor=2", json=[file("2")])
-    entries = hub.list_tree("org/model", COMMIT, TOKEN)
+    entries = hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())
     assert [entry.path for entry in entries] == ["1", "2"]
 
 
@@ -318,7 +321,7 @@ def test_probe_falls_back_from_head_to_get(
     web.head(url, status=status)
     web.get(url, status=byte, headers={"Location": "https://cdn.example/signed"})
     if passes:
-        hub.probe("org/model", COMMIT, TOKEN)
+        hub.probe("org/model", COMMIT, TOKEN, EVERYTHING)
     else:
         assert reason_of(CALLS["probe"], hub) is DENIED
 
@@ -339,9 +342,9 @@ def test_the_length_of_a_redirect_is_not_taken_for_the_file_size(http: Http) -> 
         server.add_repository("org/model", {"config.json": b"{}", "model.bin": bytes(5000)})
         client = HuggingFace(server.url, http)
         commit = client.resolve("org/model", "main", None)
-        listed = client.list_tree("org/model", commit, None)
+        listed = client.list_tree("org/model", commit, None, FileSelection())
         server.faults.add(Status(501), at="tree")
         names = [{"rfilename": entry.path} for entry in listed]
         server.faults.add(Rewrite(lambda info: info | {"siblings": names}), at="info")
-        assert set(client.list_tree("org/model", commit, None)) == set(listed)
+        assert set(client.list_tree("org/model", commit, None, FileSelection())) == set(listed)
         assert server.requests.entries("/api/resolve-cache/*", method="HEAD")

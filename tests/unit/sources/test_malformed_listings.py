@@ -12,6 +12,7 @@ import pytest
 import responses
 
 from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import SourceClient
@@ -49,8 +50,10 @@ BLOBS: list[Any] = [
 ]
 OPERATIONS: dict[str, Callable[[SourceClient], object]] = {
     "resolve": lambda hub: hub.resolve("org/model", "branch", None),
-    "list": lambda hub: Manifest.of(hub.list_tree("org/model", COMMIT, None)).digest,
-    "probe": lambda hub: hub.probe("org/model", COMMIT, None),
+    "list": lambda hub: (
+        Manifest.of(hub.list_tree("org/model", COMMIT, None, FileSelection())).digest
+    ),
+    "probe": lambda hub: hub.probe("org/model", COMMIT, None, EVERYTHING),
 }
 
 

@@ -10,6 +10,7 @@ import responses
 from responses.matchers import query_param_matcher
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.ports import SourceClient
@@ -176,7 +177,8 @@ def test_the_envelopes_error_code_takes_precedence_over_the_status(
         revision = COMMIT
         url = f"{MODELS}/repo/files"
     web.get(url, json=envelope({}, code) if code else "innards", status=status)
-    assert reason_of(lambda: getattr(hub, name)("org/model", revision, TOKEN)) is expected
+    files = {"resolve": (), "list_tree": (FileSelection(),), "probe": (EVERYTHING,)}[name]
+    assert reason_of(getattr(hub, name), "org/model", revision, TOKEN, *files) is expected
 
 
 def test_a_folder_listed_within_itself_fails_the_listing(
@@ -189,7 +191,9 @@ def test_a_folder_listed_within_itself_fails_the_listing(
     deep = query_param_matcher(query, strict_match=False)
     web.get(files, json=envelope({"Files": cut}), match=[deep])
     web.get(files, json=envelope({"Files": circle}))
-    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None)) is UNAVAILABLE
+    assert (
+        reason_of(lambda: hub.list_tree("org/model", COMMIT, None, FileSelection())) is UNAVAILABLE
+    )
 
 
 @pytest.mark.parametrize(
@@ -208,16 +212,17 @@ def test_a_malformed_entry_fails_the_listing(
     hub: SourceClient, web: responses.RequestsMock, item: object, expected: ResolutionReason
 ) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [item]}))
-    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None)) is expected
+    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, None, FileSelection())) is expected
 
 
 def test_an_empty_commit_has_no_file_to_list_or_probe(
     hub: SourceClient, web: responses.RequestsMock
 ) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": None}))
-    assert hub.list_tree("org/model", COMMIT, None) == ()
+    assert hub.list_tree("org/model", COMMIT, None, FileSelection()) == ()
     assert (
-        reason_of(lambda: hub.probe("org/model", COMMIT, None)) is ResolutionReason.EMPTY_MANIFEST
+        reason_of(lambda: hub.probe("org/model", COMMIT, None, EVERYTHING))
+        is ResolutionReason.EMPTY_MANIFEST
     )
 
 
@@ -234,9 +239,9 @@ def test_a_redirect_or_the_first_byte_proves_access(
     if status < 300:
         web.get(f"{MODELS}/repo", status=status, match=[query_param_matcher(query)])
     if reason is None:
-        hub.probe("org/model", COMMIT, TOKEN)
+        hub.probe("org/model", COMMIT, TOKEN, EVERYTHING)
     else:
-        assert reason_of(hub.probe, "org/model", COMMIT, TOKEN) is reason
+        assert reason_of(hub.probe, "org/model", COMMIT, TOKEN, EVERYTHING) is reason
 
 
 def test_a_token_is_valid_on_200_and_invalid_on_401_or_403(
@@ -270,14 +275,19 @@ def test_folders_are_listed_if_recursive_is_ignored(
             query["Root"] = root
         response = envelope({"Files": entries})
         web.get(f"{MODELS}/repo/files", json=response, match=[query_param_matcher(query)])
-    assert {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN)} == {"top", "a/b/1"}
+    assert {entry.path for entry in hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())} == {
+        "top",
+        "a/b/1",
+    }
 
 
 def test_a_denied_subfolder_is_unavailable(hub: SourceClient, web: responses.RequestsMock) -> None:
     """A 403 for a subfolder counts as an outage, since the same token could list the root."""
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a")]}))
     web.get(f"{MODELS}/repo/files", status=403)
-    assert reason_of(lambda: hub.list_tree("org/model", COMMIT, TOKEN)) is UNAVAILABLE
+    assert (
+        reason_of(lambda: hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())) is UNAVAILABLE
+    )
 
 
 def test_older_endpoints_get_the_token_as_a_cookie(
@@ -285,7 +295,7 @@ def test_older_endpoints_get_the_token_as_a_cookie(
 ) -> None:
     web.get(f"{MODELS}/repo/files", status=302, headers={"Location": "https://else.example/x"})
     web.get("https://else.example/x", json=envelope({"Files": [blob("a")]}))
-    hub.list_tree("org/model", COMMIT, TOKEN)
+    hub.list_tree("org/model", COMMIT, TOKEN, FileSelection())
     first, second = (call.request.headers for call in web.calls)
     assert first["Authorization"] == "Bearer ms_canary"
     assert first["Cookie"] == "m_session_id=ms_canary"
@@ -299,5 +309,5 @@ def test_probe_falls_back_from_head_to_get(
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob("a")]}))
     web.head(f"{MODELS}/repo", status=status)
     web.get(f"{MODELS}/repo", status=206, body=b"x")
-    hub.probe("org/model", COMMIT, TOKEN)
+    hub.probe("org/model", COMMIT, TOKEN, EVERYTHING)
     assert web.calls[-1].request.headers["Range"] == "bytes=0-0"

@@ -9,6 +9,7 @@ import pytest
 import responses
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, TransportError
 from gpustack_delivery.sources.buckets.client import Buckets
@@ -31,7 +32,9 @@ def page(keys: range, following: str = "") -> str:
 
 
 def list_bucket(http: Http) -> tuple[ManifestEntry, ...]:
-    return Buckets("lake=https://s3.example", http).list_tree("lake/models", "", None)
+    return Buckets("lake=https://s3.example", http).list_tree(
+        "lake/models", "", None, FileSelection()
+    )
 
 
 def test_every_page_is_listed(http: Http, web: responses.RequestsMock) -> None:
@@ -174,7 +177,9 @@ def test_a_layer_that_is_not_a_plain_file_is_refused(
 ) -> None:
     web.get(MANIFEST, body=json.dumps(manifest))
     with pytest.raises(SourceError, match=why) as caught:
-        Registries("https://registry.example", http).list_tree("registry.example/a", "v1", None)
+        Registries("https://registry.example", http).list_tree(
+            "registry.example/a", "v1", None, FileSelection()
+        )
     assert caught.value.reason is ResolutionReason.INVALID_MANIFEST
 
 
@@ -183,7 +188,7 @@ def test_a_manifest_must_have_its_digest(http: Http, web: responses.RequestsMock
     web.get(MANIFEST.replace("v1", f"sha256:{HEX}"), body=json.dumps({"layers": [NAMED]}))
     hub = Registries("https://registry.example", http)
     with pytest.raises(SourceError, match="another manifest"):
-        hub.list_tree("registry.example/a", f"sha256:{HEX}", None)
+        hub.list_tree("registry.example/a", f"sha256:{HEX}", None, FileSelection())
 
 
 def test_a_gateways_page_proves_no_access(http: Http, web: responses.RequestsMock) -> None:

@@ -12,7 +12,7 @@ import responses
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gpustack_delivery.api_types.patterns import FileSelection, Patterns
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
@@ -114,7 +114,7 @@ def test_probe_finds_a_file_if_the_root_has_only_the_model_card(http: Http, web:
     url = f"https://hub.example/{REPOSITORY}/resolve/{COMMIT}/data/0"
     signed = {"Location": "https://cdn.example/blob", "X-Repo-Commit": COMMIT}
     asked = web.head(url, status=302, headers=signed)
-    hub.probe(REPOSITORY, COMMIT, None)
+    hub.probe(REPOSITORY, COMMIT, None, EVERYTHING)
     assert asked.call_count == 1
 
 

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 import pytest
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.redaction import Token
@@ -128,7 +129,9 @@ def test_login_works_with_two_challenges_and_a_multiline_password(http, form):
         return wire.respond(401, WWW_Authenticate=form.format(bearer))
 
     with registry(http, answer) as hub:
-        files = hub.list_tree("r/a", "v1", RemoteSource(SourceKind.OCI, "r/a").credential(secret))
+        files = hub.list_tree(
+            "r/a", "v1", RemoteSource(SourceKind.OCI, "r/a").credential(secret), FileSelection()
+        )
     assert [one.path for one in files] == ["w"]
 
 
@@ -145,7 +148,7 @@ def test_vendor_specific_registry_errors_are_understood(http, status, body, said
         registry(http, lambda _, wire: wire.respond(status, body)) as hub,
         pytest.raises(SourceError) as caught,
     ):
-        hub.list_tree("r/a", "v1", None)
+        hub.list_tree("r/a", "v1", None, FileSelection())
     assert said in f"{caught.value.reason} {caught.value}"
 
 
@@ -209,7 +212,9 @@ def test_a_checksum_file_elsewhere_cannot_feign_an_outage(http, status, headers)
         return wire.respond(200, b"<ListBucketResult/>")
 
     with Origin(answer) as server, pytest.raises(SourceError) as caught:
-        Buckets(f"r={server.url}", http).list_tree("r/models", f"{HEX}@s3://own/sums", KEY)
+        Buckets(f"r={server.url}", http).list_tree(
+            "r/models", f"{HEX}@s3://own/sums", KEY, FileSelection()
+        )
     assert caught.value.reason is ResolutionReason.INVALID_MANIFEST
 
 

@@ -12,6 +12,7 @@ import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.sources.containers import CREDENTIAL, SAS_KEY
 from gpustack_delivery.decisions.settings import AZURE_ACCOUNTS, SIGNATURE_POLICY
@@ -44,7 +45,7 @@ def download(
         hub = Buckets(server.entry, http, SourceKind.AZURE_BLOB)
         repository, key = f"acme/{folder}", CREDENTIAL.read(secret, "")
         commit = hub.resolve(repository, checksums, key)
-        files = Manifest.of(hub.list_tree(repository, commit, key)).entries
+        files = Manifest.of(hub.list_tree(repository, commit, key, FileSelection())).entries
         hub.prove(repository, commit, files, key)
         urls = {file.path: hub.file_url(repository, commit, file) for file in files}
         signer = hub.signer(repository, key)

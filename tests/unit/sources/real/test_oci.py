@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection
 from gpustack_delivery.api_types.sources.registries import LOGIN
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, TransportError
@@ -34,11 +35,13 @@ def test_a_resolved_digest_keeps_its_files_when_the_tag_moves(
     commit = hub.resolve(repository, "v1", token)
     basic_registry.push("team-a/moving:v1", {"other": b"x"})
     assert hub.resolve(repository, "v1", token) != commit == hub.resolve(repository, commit, token)
-    files = hub.list_tree(repository, commit, token)
+    files = hub.list_tree(repository, commit, token, FileSelection())
     assert {file.path for file in files} == {*FILES, "empty"}
     hub.prove(repository, commit, files, token)
     assert reason_of(hub.resolve, repository, "v2", token) is ResolutionReason.REVISION_NOT_FOUND
-    assert reason_of(hub.probe, repository, commit, None) is ResolutionReason.ACCESS_DENIED
+    assert (
+        reason_of(hub.probe, repository, commit, None, EVERYTHING) is ResolutionReason.ACCESS_DENIED
+    )
 
 
 def test_a_model_pack_is_read_and_a_folder_refused(
@@ -68,7 +71,9 @@ def test_an_expired_token_is_renewed(registry: Registry, tokens: TokenService, h
     hub = Registries(registry.entry, http)
     asked = len(tokens.server.seen)
     commit = hub.resolve(repository, "v1", None)
-    url = hub.file_url(repository, commit, hub.list_tree(repository, commit, None)[1])
+    url = hub.file_url(
+        repository, commit, hub.list_tree(repository, commit, None, FileSelection())[1]
+    )
     signer = hub.signer(repository, None)
     assert read_all(http.stream(url, token=signer)) == b"weights"
     assert len(tokens.server.seen) == asked + 1
@@ -91,7 +96,7 @@ def test_token_and_storage_hosts_are_called_only_if_the_setting_names_them(
 
     hub = Registries(f"http://{registry.address} host={service}", http)
     commit = hub.resolve(repository, "v1", token)
-    files = hub.list_tree(repository, commit, token)
+    files = hub.list_tree(repository, commit, token, FileSelection())
     with pytest.raises(SourceError, match=f"storage is at another host.* host={storage} "):
         hub.prove(repository, commit, files, token)
     with pytest.raises(TransportError, match=f"adds host={storage} "):
@@ -104,7 +109,7 @@ def test_another_user_can_neither_read_a_model_nor_claim_its_blobs(
     private, own = (registry.push(f"team-{n}/private:v1", {"w": n.encode()})[:-3] for n in "ab")
     hub = Registries(registry.entry, http)
     other = login(registry, "team-b")
-    files = hub.list_tree(private, "v1", login(registry))
+    files = hub.list_tree(private, "v1", login(registry), FileSelection())
     assert reason_of(hub.resolve, private, "v1", other) is ResolutionReason.ACCESS_DENIED
     with pytest.raises(SourceError, match="the repository lacks the blob of 'w'"):
         hub.prove(own, "v1", files, other)

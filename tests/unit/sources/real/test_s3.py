@@ -18,6 +18,7 @@ import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.manifest import Manifest
+from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.api_types.sources.buckets import ACCESS_KEY
 from gpustack_delivery.decisions.authorization import HUB_CACHE
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS
@@ -48,7 +49,7 @@ def download(
     hub = Buckets(entry, http)
     key = key_of(secret)
     commit = hub.resolve(repository, "", key)
-    files = Manifest.of(hub.list_tree(repository, commit, key)).entries
+    files = Manifest.of(hub.list_tree(repository, commit, key, FileSelection())).entries
     hub.prove(repository, commit, files, key)
     signer = hub.signer(repository, key)
     urls = {file.path: hub.file_url(repository, commit, file) for file in files}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns
 from gpustack_delivery.api_types.sources.registries import LOGIN
 from gpustack_delivery.decisions.settings import S3_ENDPOINTS, SIGNATURE_POLICY
 from gpustack_delivery.errors import SourceError
@@ -31,7 +31,7 @@ def signer_of(
     hub: SourceClient, repository: str, revision: str, token: Token | None, text: str
 ) -> str:
     commit = hub.resolve(repository, revision, token)
-    files = hub.list_tree(repository, commit, token)
+    files = hub.list_tree(repository, commit, token, FileSelection())
     listed = ListedRevision(hub, repository, commit, token, files, Patterns())
     return SignatureCheck(parse_policy(text).signers, 0).signers_of(listed)[0].split()[0]
 

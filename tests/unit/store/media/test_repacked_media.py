@@ -132,8 +132,8 @@ def test_an_archive_needs_one_whole_block_after_its_last_member(tmp_path: Path, 
 
     def names_in(archive: bytes) -> list[str]:
         (tmp_path / "m.tar").write_bytes(archive)
-        with read_medium(str(tmp_path / "m.tar")) as reader:
-            return [name for name, _, _ in reader.members()]
+        with read_medium(str(tmp_path / "m.tar")) as members:
+            return [name for name, _, _ in members]
 
     assert names_in(whole) == [listing.name]
     with pytest.raises(ConfigurationError, match="its end marker is missing"):
