@@ -77,7 +77,8 @@ def backs_off_after_an_invalid_spec(patch: Patch) -> None:
 @breaks("NS-DL-29")
 def cancels_by_age(patch: Patch) -> None:
     """Deliberate bug: cancel a long download as abandoned although mount calls still arrive."""
-    patch.setattr(Attempt, "requested_at", property(lambda attempt: attempt.started))
+    started = property(lambda attempt: attempt.started, lambda _attempt, _now: None)
+    patch.setattr(Attempt, "requested_at", started, raising=False)
 
 
 @breaks("NS-DL-29", "NS-FR-06")

@@ -73,7 +73,8 @@ def keeps_every_attempt_alive_at_any_mount(patch: Patch) -> None:
         join(self, grant, token, now)
 
     patch.setattr(Attempt, "join", joined)
-    patch.setattr(Attempt, "requested_at", property(lambda _: calls[-1]))
+    last_call = property(lambda _: calls[-1], lambda _attempt, _now: None)
+    patch.setattr(Attempt, "requested_at", last_call, raising=False)
 
 
 @breaks("NS-RES-16")
