@@ -9,6 +9,7 @@ from typing import Final, Protocol
 from gpustack_delivery.api_types.artifact import CREDENTIAL_EXPIRING
 from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.resources import CLAIMS, Resource
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.health import ClusterHealth, NodeState, is_stranded
 from gpustack_delivery.decisions.pods.restarting import Obstacle, Restarts
 from gpustack_delivery.kube.contact import CUT_OFF_SECONDS
@@ -100,9 +101,9 @@ class Health:
         watched = self._informers.secrets_in in {"", namespace}
         return watched and self._informers.secrets.get(name, namespace) is None
 
-    def _is_empty(self, name: str, namespace: str) -> bool:
+    def _is_empty(self, kind: SourceKind, name: str, namespace: str) -> bool:
         secret = self._informers.secrets.get(name, namespace)
-        return secret is not None and secret.is_empty
+        return secret is not None and secret.is_empty_for(kind)
 
     def _read(self) -> ClusterHealth:
         informers = self._informers

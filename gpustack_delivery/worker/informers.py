@@ -149,10 +149,9 @@ class SecretFacts:
         version = Metadata.from_wire(body).resource_version
         return cls(version, _CREDENTIAL_KEYS.intersection(filled), RoleSecret.from_wire(body))
 
-    @property
-    def is_empty(self) -> bool:
-        """Return whether the Secret holds nothing with which a node could log in."""
-        return not (self.keys or self.role)
+    def is_empty_for(self, kind: SourceKind) -> bool:
+        """Return whether the Secret holds nothing with which a node could log in at a source."""
+        return not (self.keys & kind.record.secret.keys or self.role)
 
 
 def lists_driver(csi_node: Mapping[str, Any]) -> bool:

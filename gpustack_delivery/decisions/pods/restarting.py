@@ -23,7 +23,7 @@ from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeploy
 from gpustack_delivery.api_types.node_store import NodeModelStore
 from gpustack_delivery.api_types.plugin_pods import PluginPod
 from gpustack_delivery.api_types.resources import CLAIMS, SECRETS, Json, Resource
-from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.decisions.artifacts.connection_changes import (
     REFUSED_AFTER_CHANGE,
     failed_trial,
@@ -88,13 +88,14 @@ class Restarts:
         stores: by the node's name.
         deployment: returns a ModelDeployment by name and namespace, or None.
         is_deleted: tells by kind, name and namespace whether an object is known to be deleted.
-        is_empty: tells by name and namespace whether a Secret is known to hold no credential.
+        is_empty: tells by a kind of source, and a Secret's name and namespace, whether that Secret
+            is known to hold no credential for it.
     """
 
     artifacts: Mapping[tuple[str, str], ModelArtifact]
     deployment: Callable[[str, str], ModelDeployment | None]
     is_deleted: Callable[[Resource, str, str], bool]
-    is_empty: Callable[[str, str], bool]
+    is_empty: Callable[[SourceKind, str, str], bool]
     stores: Mapping[str, NodeModelStore]
     plugins: Collection[PluginPod]
 
@@ -152,13 +153,15 @@ class Restarts:
             revoked = not (status.is_resolved or never_mounts(volume, artifact))
             return Obstacle.ARTIFACT_REVOKED if revoked else Obstacle.ARTIFACT_REPLACED, refused
         source = artifact.spec.source
-        own_secret = source.secret_name if isinstance(source, RemoteSource) else None
+        private = source if isinstance(source, RemoteSource) and source.secret_name else None
         # The artifact's own Secret is in order, or the artifact would not be resolved.
-        if volume.secret and volume.secret != own_secret:
+        if volume.secret and not (private and volume.secret == private.secret_name):
             secret = f"the volume's Secret {volume.secret}"
             if self.is_deleted(SECRETS, volume.secret, namespace):
                 return Obstacle.SECRET_DELETED, f"{secret} does not exist"
-            if own_secret and self.is_empty(volume.secret, namespace):
+            # Only peers deliver a fallback, and they ask for no credential.
+            login = private.kind if private and not is_fallback(status) else None
+            if login and self.is_empty(login, volume.secret, namespace):
                 return Obstacle.SECRET_EMPTIED, f"{secret} has no credential for a download"
         store = self.stores.get(node)
         if is_fallback(status) and store and is_untrusted(store.status, status.digest):

@@ -134,6 +134,60 @@ def test_a_pod_counts_as_soon_as_the_artifact_that_proved_its_digest_is_deleted(
     assert installation.clock.now() < deleted_at + RESYNC_SECONDS / 2
 
 
+def test_a_pod_counts_and_stops_counting_as_soon_as_an_artifact_resolves(
+    installation: Installation,
+) -> None:
+    """Until then, `doctor` would allow a drain after a deleted artifact was created again."""
+
+    def until_counted(pods: int) -> None:
+        began = installation.clock.now()
+        installation.until(
+            lambda: unrestartable(installation)["DigestUntrusted"] == pods, "the new count", 0.01
+        )
+        assert installation.clock.now() < began + RESYNC_SECONDS / 3
+
+    create(installation, "Secret", "hub", "team-b", data=secret_data({"token": "hf_a"}))
+    own = installation.cluster.client.get(API, "ModelArtifact", "own", namespace="team-a")
+    create(installation, "ModelArtifact", "named", "team-b", spec=own["spec"])
+    secret = {"name": "hub"}
+    attributes = {"artifactName": "named"}
+    pod = add_pod(installation, "app", attributes, namespace="team-b", nodePublishSecretRef=secret)
+    assert installation.files(pod) == FILES
+    installation.cluster.client.delete(API, "ModelArtifact", "named", namespace="team-b")
+    installation.until(lambda: unrestartable(installation)["ArtifactDeleted"], "it is gone")
+    expect(installation, "team-b", MODEL_SCOPE)
+    until_counted(1)
+    create(installation, "ModelArtifact", "proof", "team-b", spec=own["spec"])
+    installation.resolved("proof", "team-b")
+    until_counted(0)
+
+
+def test_a_node_without_a_valid_configuration_trusts_no_digest_and_says_so(
+    installation: Installation,
+) -> None:
+    installation.set_settings({"model-store-trust-expected-digest": "true"})
+    expect(installation, "team-b", MODEL_SCOPE)
+    assert installation.mounted("second", "named", "team-b") == FILES
+    installation.set_settings({"model-artifact-ca-bundle": "missing"})
+    installation.cluster.settle()
+    refused_pod(installation, "node-a")
+    installation.cluster.settle()
+    assert unrestartable(installation)["DigestUntrusted"] == 1
+
+
+def test_an_empty_secret_does_not_count_if_no_node_would_use_it(installation: Installation) -> None:
+    """Only peers deliver an artifact that its hub has not confirmed."""
+    source = {"modelScope": {"repository": "any/name", "secretRef": {"name": "ms"}}}
+    create(installation, "Secret", "ms", "team-a", data=secret_data({"token": "ms-a"}))
+    create(installation, "Secret", "login", "team-a")
+    expect(installation, "team-a", source)
+    attributes, secret = {"artifactName": "named"}, {"name": "login"}
+    pod = add_pod(installation, "app", attributes, "node-b", nodePublishSecretRef=secret)
+    assert installation.files(pod) == FILES
+    installation.cluster.settle()
+    assert not any(unrestartable(installation).values())
+
+
 def test_a_volume_whose_own_secret_is_emptied_counts(
     installation: Installation, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -144,7 +198,7 @@ def test_a_volume_whose_own_secret_is_emptied_counts(
     assert installation.files(pod) == FILES
     installation.cluster.settle()
     assert not any(unrestartable(installation).values())
-    emptied = {"data": {"token": ""}}
+    emptied = {"data": secret_data({"token": "", "password": "of no use at a hub"})}
     installation.cluster.client.patch("v1", "Secret", "login", emptied, namespace="team-a")
     installation.until(lambda: unrestartable(installation)["SecretEmptied"] == 1, "the Pod counts")
     assert "Secret login has no credential" in run_doctor(installation.cluster, capsys)["Pods"]

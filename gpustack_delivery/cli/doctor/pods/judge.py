@@ -13,7 +13,7 @@ from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeployment
 from gpustack_delivery.api_types.node_store import ModelState
 from gpustack_delivery.api_types.resources import CLAIMS, SECRETS, Json, Resource
-from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.pods.containers import (
@@ -197,14 +197,17 @@ class Judge:
             return []
         found = []
         for cause, why, volume in self._restarts.hindrances(pod["metadata"]["namespace"], needs):
+            artifact = artifact_of(self._objects, pod, volume) if volume else None
             if volume is None:
                 remedy = "it goes with its last Pod, so copy the model to a new claim and artifact"
             elif cause in {Obstacle.SECRET_DELETED, Obstacle.SECRET_EMPTIED}:
                 remedy = "restore it"
             elif cause is Obstacle.DIGEST_UNTRUSTED:
                 remedy = REFUSAL_REMEDY
+            elif cause is Obstacle.NO_SOURCE and artifact and artifact.status.nodes.ready:
+                remedy = "turn on peer sync, or import the model on other nodes"
             else:
-                remedy = _remedy_for_refusal(volume, artifact_of(self._objects, pod, volume))
+                remedy = _remedy_for_refusal(volume, artifact)
             found.append(Diagnosis(_CANNOT_RESTART, why, remedy + _KEEP_THEM, ours=True))
         return found
 
@@ -321,10 +324,10 @@ def _is_deleted(objects: ClusterObjects, kind: Resource, name: str, namespace: s
     return False
 
 
-def _is_empty(objects: ClusterObjects, name: str, namespace: str) -> bool:
+def _is_empty(objects: ClusterObjects, kind: SourceKind, name: str, namespace: str) -> bool:
     with suppress(ForbiddenError):
         body = get_or_none(objects.kube, SECRETS, name, namespace)
-        return body is not None and SecretFacts.from_wire(body).is_empty
+        return body is not None and SecretFacts.from_wire(body).is_empty_for(kind)
     return False
 
 

@@ -185,7 +185,9 @@ def test_the_only_copy_behind_an_air_gap_must_reach_other_nodes(capsys: Capture)
         pod = add_pod(env, "second", {"artifactName": "inside"})
         env.until(lambda: unrestartable(env)["NoSource"] == 1, "the second Pod counts", 10)
         assert env.files(pod)
-        assert "only one node has inside" in run_doctor(env.cluster, capsys)["Pods"]
+        found = run_doctor(env.cluster, capsys)
+        assert "only one node has inside" in found["Pods"]
+        assert "turn on peer sync" in found["Pods"]
 
 
 @pytest.mark.parametrize("code", [403, 429])
