@@ -6,13 +6,10 @@ A reconcile may outlast the Lease, and its writes would race with the next leade
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
+from gpustack_delivery.api_types.resources import Json, Resource
 from gpustack_delivery.errors import UnreachableError
-from gpustack_delivery.ports import Kube
-
-_Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result")
+from gpustack_delivery.ports import Kube, ListPage, ListSelection, Watch
 
 
 class FencedKube:
@@ -21,24 +18,62 @@ class FencedKube:
     def __init__(self, kube: Kube, leading: Callable[[], bool]) -> None:
         self._kube = kube
         self._leading = leading
-        self.get = kube.get
-        self.get_raw = kube.get_raw
-        self.list_page = kube.list_page
-        self.watch = kube.watch
-        self.create = self._fenced(kube.create)
-        self.update = self._fenced(kube.update)
-        self.apply = self._fenced(kube.apply)
-        self.merge_patch = self._fenced(kube.merge_patch)
-        self.delete = self._fenced(kube.delete)
 
     def within(self, seconds: float) -> FencedKube:
         """Return a client with another timeout that also writes only while this replica leads."""
         return FencedKube(self._kube.within(seconds), self._leading)
 
-    def _fenced(self, write: Callable[_Arguments, _Result]) -> Callable[_Arguments, _Result]:
-        def fenced(*args: _Arguments.args, **kwargs: _Arguments.kwargs) -> _Result:
-            if not self._leading():
-                raise UnreachableError("this replica no longer leads; the next leader retries")
-            return write(*args, **kwargs)
+    def get(self, resource: Resource, name: str, namespace: str = "") -> Json:
+        """Return one object."""
+        return self._kube.get(resource, name, namespace)
 
-        return fenced
+    def list_page(self, selection: ListSelection, continue_token: str) -> ListPage:
+        """Return one page of a collection."""
+        return self._kube.list_page(selection, continue_token)
+
+    def watch(self, selection: ListSelection, resource_version: str) -> Watch:
+        """Open a watch."""
+        return self._kube.watch(selection, resource_version)
+
+    def get_raw(self, path: str, *, timeout_seconds: float, server: str = "") -> bytes:
+        """GET a path from the API server, or from the kubelet at `server`, and return the body."""
+        return self._kube.get_raw(path, timeout_seconds=timeout_seconds, server=server)
+
+    def create(
+        self, resource: Resource, body: Json, namespace: str = "", *, subresource: str = ""
+    ) -> Json:
+        """Create an object."""
+        return self._writer().create(resource, body, namespace, subresource=subresource)
+
+    def update(self, resource: Resource, body: Json, *, subresource: str = "") -> Json:
+        """Replace an object."""
+        return self._writer().update(resource, body, subresource=subresource)
+
+    def apply(
+        self, resource: Resource, body: Json, *, field_manager: str, subresource: str = ""
+    ) -> Json:
+        """Apply a partial object."""
+        return self._writer().apply(
+            resource, body, field_manager=field_manager, subresource=subresource
+        )
+
+    def merge_patch(
+        self,
+        resource: Resource,
+        name: str,
+        patch: Json,
+        namespace: str = "",
+        *,
+        subresource: str = "",
+    ) -> Json:
+        """Patch an object."""
+        return self._writer().merge_patch(resource, name, patch, namespace, subresource=subresource)
+
+    def delete(self, resource: Resource, name: str, namespace: str = "", *, uid: str = "") -> None:
+        """Delete an object."""
+        self._writer().delete(resource, name, namespace, uid=uid)
+
+    def _writer(self) -> Kube:
+        if not self._leading():
+            raise UnreachableError("this replica no longer leads; the next leader retries")
+        return self._kube
