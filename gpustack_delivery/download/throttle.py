@@ -57,10 +57,18 @@ class _Meter:
     size_bytes: int = 0
     open_seconds: float = 0.0
 
-    def end_period(self, now: float, ceiling: int) -> None:
+    def rate(self, now: float) -> float:
+        """Return the bytes per second of the current period, or the recent average if higher."""
+        return max(
+            self.window.rate, self.size_bytes / max(now - self.began, streams.PERIOD_SECONDS)
+        )
+
+    def end_period(self, now: float, ceiling: int, *, has_leftovers: bool, has_peers: bool) -> None:
         """Move the window, unless the period is too short or has no bytes, and must go on."""
         if self.size_bytes and now - self.began >= streams.PERIOD_SECONDS / 2:
-            period = streams.Period(now - self.began, self.size_bytes, self.open_seconds)
+            period = streams.Period(
+                now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
+            )
             first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
             self.window = self.window.after(period, ceiling, first)
             self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
@@ -80,17 +88,21 @@ class Throttle:
     """What a node has learned from its requests since it last had no download.
 
     Args:
+        piece_bytes: the length of the shortest request.
         window: the streams and the rate of the kinds of source that are in use.
         limits: the limits of the servers that have refused requests, by the sources' name.
         due: when the current period ends; never, if no request has been sent in it.
     """
 
+    piece_bytes: int
     window: streams.Window = field(default_factory=streams.Window)
     limits: dict[str, streams.ServerLimit] = field(default_factory=dict)
     due: float = inf
     _open: dict[RunningRequest, _Open] = field(default_factory=dict)
     _served: dict[str, float] = field(default_factory=dict)  # the latest `sent_at` with an answer
     _meters: dict[ByteSource, _Meter] = field(default_factory=_new_meters)
+    _has_leftovers: bool = False
+    _has_peers: bool = False
 
     @property
     def peer_streams(self) -> int:
@@ -100,6 +112,7 @@ class Throttle:
     def begin(self, request: RunningRequest, others: int) -> None:
         """Count a request from now on. `others` are already open at its server."""
         self._open[request] = _Open(others, request.sent_at)
+        self._has_peers |= request.stats.source.kind is ByteSource.PEER
         meter = self._meters[request.stats.source.kind]
         if meter.began == inf:
             meter.began = request.sent_at
@@ -123,7 +136,12 @@ class Throttle:
         windows = []
         for kind, meter in self._meters.items():
             is_in_use = kind in busy or meter.size_bytes
-            meter.end_period(now, ceiling)
+            useful = ceiling
+            if self._has_peers:
+                useful = min(ceiling, streams.most_in_chain(meter.rate(now), self.piece_bytes))
+            meter.end_period(
+                now, useful, has_leftovers=self._has_leftovers, has_peers=self._has_peers
+            )
             if is_in_use:
                 windows.append(meter.window)
             if not (kind in busy or meter.size_bytes):
@@ -131,6 +149,8 @@ class Throttle:
         if windows:
             most = max(streams.FIRST_STREAMS, *(window.streams for window in windows))
             self.window = streams.Window(most, rate=sum(window.rate for window in windows))
+        self._has_leftovers = len(self._open) > self.window.streams
+        self._withdraw_leftovers()
         self._withdraw_ignored(now)
         self.due = inf
         if self._open:
@@ -165,6 +185,20 @@ class Throttle:
         )
         self._limit(name, refusal.lowered(self.limits.get(name), now), str(failure))
         return refusal.is_surplus
+
+    def _withdraw_leftovers(self) -> None:
+        """Abort the surplus of slow read-ahead when the node returns to its first streams.
+
+        No request starts while too many are open, not even the one that the hash is waiting for.
+        The node's peers would get nothing until most of the others had ended.
+        """
+        is_slow = self.window.rate < len(self._open) * self.piece_bytes
+        if not (is_slow and self.window.streams == streams.FIRST_STREAMS):
+            return
+        running = [one for one in self._open if not one.wanted.open_request.aborted]
+        ahead = [one for one in reversed(running) if not one.plan.leads(one.position)]
+        for request in ahead[: max(len(running) - self.window.streams, 0)]:
+            request.take_back()
 
     def _withdraw_ignored(self, now: float) -> None:
         """Abort the requests that a server leaves waiting while it serves later ones.

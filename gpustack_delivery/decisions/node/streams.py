@@ -5,7 +5,9 @@ The configured concurrency is a ceiling. Below it, a node uses what has been sho
 - `Window`: twice the streams that would carry the present rate, if each ran at its best speed.
   While a source limits each connection, the streams keep their speed, and their number doubles.
   Once the link, the disk or the CPU is full, more streams only divide the rate, and it stays.
-  If the first streams were enough, the node returns to them for a while.
+  If the first streams were enough, the node returns to them for a while. Among peers, it also
+  returns to them if its streams crowd each other on a slow link, to check that it needs more.
+- `most_in_chain`: among peers, no more streams than each deliver a piece in five seconds.
 - `ServerLimit`: no more requests at a server than it was serving when it refused or ignored one.
 - `memory_bytes`: memory for a second of the rate, beyond what a modest node needs.
 
@@ -34,6 +36,14 @@ _GAIN: Final = 1.15
 _PERIODS_IN_VAIN: Final = 4
 _REST_SECONDS: Final = 20.0
 """Useless streams only read ahead, which keeps bytes from peers, so they are tried seldom."""
+_CROWDED_PART: Final = 2 / 3
+_CROWDED_BYTES_PER_SECOND: Final = 1e6
+"""Streams crowd each other if each gets less than that part of its best speed, and less than this.
+
+Even the shortest request then takes over a second, so much is read ahead and is late for peers.
+"""
+_PIECE_SECONDS: Final = 5.0
+"""Peers that wait longer than this for the next piece of a file begin to turn to the origin."""
 _KEPT: Final = 0.75
 """The part of the window that outlasts one bad period, such as a pause of the disk."""
 _RATE_SECONDS: Final = 2.0
@@ -51,11 +61,18 @@ _PROBE_PAUSES: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """Seconds in which a node received bytes, with the sum of the times that requests were open."""
+    """Seconds in which a node received bytes, with the sum of the times that requests were open.
+
+    Args:
+        has_leftovers: whether it began with more open requests than the window now allows.
+        has_peers: whether the node has read from a peer since it last had no download.
+    """
 
     seconds: float
     size_bytes: int
     open_seconds: float
+    has_leftovers: bool = False
+    has_peers: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +82,8 @@ class Window:
     Args:
         best_speed: the bytes per second of one stream, while the others did not slow it down.
         rate: the recent bytes per second of all streams together.
-        in_vain: for how many periods in a row the streams beyond the first have added nothing.
+        in_vain: for how many periods in a row the streams beyond the first have added nothing,
+            or have crowded each other.
         rest_seconds: for how much longer the node keeps to its first streams because of that.
     """
 
@@ -80,11 +98,17 @@ class Window:
 
         The best speed is measured anew whenever the window is at its smallest. A window that has
         shrunk because the source became slower for each connection can therefore grow again.
+
+        A best speed that was measured while something else used the link is too low. Every later
+        rate then seems to be the merit of more streams, and only a new measurement can correct it.
         """
         rate = period.size_bytes / period.seconds
         average = self.rate + (rate - self.rate) * min(1.0, period.seconds / _RATE_SECONDS)
         speed = period.size_bytes / max(period.open_seconds, _SHORTEST_SECONDS)
         best_speed = max(self.best_speed, speed)
+        # A larger window is still shrinking, and its best speed may be out of date.
+        adds_nothing = max(rate / best_speed, self.streams / 2) < _GAIN * first
+        is_crowded = speed < min(_CROWDED_PART * best_speed, _CROWDED_BYTES_PER_SECOND)
         in_vain = 0
         if self.streams <= first:
             best_speed = speed
@@ -93,15 +117,24 @@ class Window:
             rests = self.rest_seconds > period.seconds and rate < 2 * self.rate
             if rests:
                 return Window(first, speed, average, 0, self.rest_seconds - period.seconds)
-            if speed > _RISING * self.best_speed:
+            if period.has_leftovers or speed > _RISING * self.best_speed:
                 return Window(first, speed, average)
-        elif max(rate / best_speed, self.streams / 2) < _GAIN * first:
-            # A larger window is still shrinking, and its best speed may be out of date.
+        elif adds_nothing or (is_crowded and period.has_peers):
             in_vain = self.in_vain + 1
         if in_vain >= _PERIODS_IN_VAIN:
-            return Window(first, speed, average, 0, _REST_SECONDS)
+            return Window(first, speed, average, 0, _REST_SECONDS if adds_nothing else 0.0)
         streams = round(max(2 * rate / best_speed, _KEPT * self.streams))
         return Window(max(first, min(streams, ceiling)), best_speed, average, in_vain)
+
+
+def most_in_chain(rate: float, piece_bytes: int) -> int:
+    """Return the most streams for a node that downloads with peers, at a rate in bytes per second.
+
+    Nodes that share a full link to the origin each gain from more streams, at the others' cost. No
+    node can tell that from a limit on each connection, so all would go on to the ceiling. The link
+    then carries bytes that are read ahead, the chain stands still, and more nodes join the race.
+    """
+    return int(rate * _PIECE_SECONDS / piece_bytes)
 
 
 @dataclass(frozen=True, slots=True)

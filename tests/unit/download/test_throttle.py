@@ -19,10 +19,12 @@ from gpustack_delivery.decisions.node.streams import Period, Window
 from gpustack_delivery.download import scheduler
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.limits import Budget, NodeMemory
+from gpustack_delivery.download.plan import FilePlan, RunningRequest, SourceStats
 from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Wanted
+from gpustack_delivery.download.throttle import Throttle
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.net.http import TransportError
@@ -155,6 +157,63 @@ def test_a_peer_whose_link_is_full_returns_to_four_streams():
         seen.append(window.streams)
     assert max(seen) == 8
     assert seen[-4:] == [4, 4, 4, 4]
+
+
+class MeasuredNode:
+    """A throttle whose window is kept full of requests that never end, as on a very slow link."""
+
+    def __init__(self, engine: EngineHarness, *, has_peers: bool) -> None:
+        self.throttle = Throttle(MIB)
+        self.requests: list[RunningRequest] = []
+        self._hub = SourceStats(ModestHub(engine, {}))
+        self._plan = FilePlan(entry("f", pattern(PIECE)), 0)
+        self._now = 0.0
+        if has_peers:
+            self.throttle.end(self._begin(SourceStats(MemorySource(engine.clock, {}))), None, 0.0)
+
+    def receive(self, rate: float) -> int:
+        """Receive bytes from the hub for one period, and return the streams of the next."""
+        while len(self.requests) < self.throttle.window.streams:
+            self.requests.append(self._begin(self._hub))
+        for request in self.requests:
+            request.read_bytes += int(rate / 2 / len(self.requests))
+        self._now += 0.5
+        self.throttle.measure(self._now, 64)
+        return self.throttle.window.streams
+
+    def _begin(self, stats: SourceStats) -> RunningRequest:
+        start = len(self.requests)  # all but the first request read ahead
+        wanted = Wanted(self._plan.entry, start, start + 1)
+        request = RunningRequest(self._plan, stats, wanted, start, start + 1, self._now, self._now)
+        self.throttle.begin(request, len(self.requests))
+        return request
+
+
+def test_requests_that_outlast_a_larger_window_do_not_open_it_again(engine):
+    """Their low speed was taken for the best, and a chain's root then used 64 streams."""
+    node = MeasuredNode(engine, has_peers=False)
+    streams = [node.receive(mib * MIB) for mib in (12, 12, 6, 4, 2, 2, 2, 2, 12, 12, 12)]
+    assert streams == [8, 16, 12, 9, 8, 8, 8, 8, 8, 8, 8]
+
+
+@pytest.mark.parametrize(("mib", "left"), [(12, 8), (100, 16)])
+def test_slow_read_ahead_of_a_larger_window_does_not_keep_a_chain_waiting(engine, mib, left):
+    """No request for the next bytes could start, so a root passed nothing on for ten seconds."""
+    node = MeasuredNode(engine, has_peers=False)
+    streams = [node.receive(mib * MIB) for _ in range(8)]
+    assert (max(streams), streams[-1]) == (16, 8)
+    assert [request for request in node.requests if not request.taken_back] == node.requests[:left]
+
+
+@pytest.mark.parametrize(
+    ("has_peers", "kib_each", "streams"), [(True, 100, 8), (True, 384, 64), (False, 100, 64)]
+)
+def test_a_node_with_peers_does_not_race_them_for_a_full_link(engine, has_peers, kib_each, streams):
+    """Each further stream takes as much from the other nodes as the ones before it."""
+    node = MeasuredNode(engine, has_peers=has_peers)
+    for _ in range(8):
+        node.receive(node.throttle.window.streams * kib_each * 1024)
+    assert node.throttle.window.streams == streams
 
 
 def test_a_slow_link_gets_few_streams(engine):

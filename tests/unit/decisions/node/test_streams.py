@@ -17,15 +17,17 @@ from gpustack_delivery.decisions.node.streams import (
 MB = 1e6
 
 
-def run(window: Window, rate_of: Callable[[int], float], periods: int) -> Window:
+def run(window: Window, rate_of: Callable[[int], float], periods: int, **facts: bool) -> Window:
     for _ in range(periods):
-        period = Period(0.5, int(rate_of(window.streams) / 2), window.streams / 2)
+        period = Period(0.5, int(rate_of(window.streams) / 2), window.streams / 2, **facts)
         window = window.after(period, 64)
     return window
 
 
-def history(window: Window, rate_of: Callable[[int], float], periods: int) -> list[int]:
-    return [(window := run(window, rate_of, 1)).streams for _ in range(periods)]
+def history(
+    window: Window, rate_of: Callable[[int], float], periods: int, **facts: bool
+) -> list[int]:
+    return [(window := run(window, rate_of, 1, **facts)).streams for _ in range(periods)]
 
 
 @pytest.mark.parametrize(("link", "streams"), [(800, 24), (1250, 37), (9000, 64)])
@@ -69,6 +71,29 @@ def test_the_window_shrinks_when_the_disk_becomes_the_limit():
 def test_the_window_grows_again_after_each_connection_has_become_slower():
     fast = run(Window(), lambda streams: streams * 67 * MB, 10)
     assert run(fast, lambda streams: streams * MB, 15).streams == 64
+
+
+def test_a_speed_that_was_measured_on_a_busy_link_is_measured_again():
+    """The root of a chain otherwise kept 32 streams, and read so far ahead that its peers left."""
+    window = run(Window(), lambda _: 2 * MB, 2)
+    streams = history(window, lambda _: 12 * MB, 40, has_peers=True)
+    assert set(streams[12:]) == {8}
+
+
+@pytest.mark.parametrize(("has_peers", "least_mb"), [(True, 9), (False, 11.5)])
+def test_slow_connections_that_are_needed_to_fill_a_link_are_used(has_peers, least_mb):
+    """Eight streams would carry 4 MB/s. Only a node with peers pays for checking that."""
+
+    def rate_of(streams: int) -> float:
+        return min(streams * 0.5, 12) * MB
+
+    rates = [rate_of(streams) for streams in history(Window(), rate_of, 100, has_peers=has_peers)]
+    assert sum(rates) / len(rates) > least_mb * MB
+
+
+def test_slow_connections_that_do_not_crowd_each_other_are_all_kept():
+    streams = history(Window(), lambda streams: streams * 0.4 * MB, 100, has_peers=True)
+    assert set(streams[4:]) == {64}
 
 
 @pytest.mark.parametrize(
