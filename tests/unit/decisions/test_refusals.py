@@ -60,6 +60,7 @@ def test_an_error_from_a_proxy_is_an_outage(body):
         (ServerKind.BUCKET, 404, xml("NoSuchBucket"), DENIED),
         (ServerKind.BUCKET, 400, xml("InvalidArgument"), DENIED),
         (ServerKind.BUCKET, 400, xml("RequestTimeout"), OUTAGE),
+        (ServerKind.BUCKET, 400, xml("IncompleteBody"), OUTAGE),
         (ServerKind.BUCKET, 403, xml("RequestTimeTooSkewed"), OUTAGE),
         (ServerKind.BUCKET, 403, xml("SlowDown"), OUTAGE),
         (ServerKind.BUCKET, 503, xml("AccessDenied"), OUTAGE),
