@@ -172,7 +172,7 @@ class _Reuse:
             with os.fdopen(open_nofollow(copy.path), "rb", buffering=0) as file:
                 intact = self.ingest.copy(entry, partial(self._read, file))
         except OSError as error:  # its tree was collected, or cannot be read
-            _log.info("not copied, will be downloaded: path=%an error=%s", entry.path, error)
+            _log.info("not copied, will be downloaded: path=%a error=%s", entry.path, error)
             return
         if not intact and marker and copy.tree != self.ingest.manifest.digest:
             damage = f"{entry.path!r}: it does not have its digest"
