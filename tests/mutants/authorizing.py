@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -200,7 +201,7 @@ def unmounts_what_is_revoked(original: Any, self: Any, request: Any, *rest: Any)
             if found.status.is_resolved and found.status.resolved
         )
         if reference.digest not in set(resolved):
-            self.unpublish(reference.volume_id, reference.target)
+            self.unpublish(reference.volume_id, reference.target, nullcontext)
     original(self, request, *rest)
 
 
