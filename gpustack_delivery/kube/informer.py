@@ -54,7 +54,7 @@ class Informer(BackgroundThread, Generic[Record]):
     """A local cache of one kind's selected objects, kept current by a watch; thread-safe.
 
     Args:
-        rest: the least pause between two lists, as a multiple of the time that the first took.
+        rest: the least pause between two lists, as a multiple of the earlier one's duration.
 
     Attributes:
         outage: lasts while the informer cannot list or open a watch.

@@ -36,7 +36,7 @@ class Bearer(Signer):
         return True
 
     def out_of_bounds(self, url: str) -> str:
-        """Return a message for the protocol's sake, since every redirect is allowed."""
+        """Return why a redirect is refused; never called, because this class allows them all."""
         return "a redirect that may not be followed"
 
 

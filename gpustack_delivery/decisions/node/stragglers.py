@@ -57,7 +57,8 @@ class Pace:
     def measure(self, read_bytes: int, seconds: float, excused_seconds: float) -> None:
         """Record the bytes and the time since the request was sent.
 
-        `excused_seconds` is the part of that time spent on this node's limit, memory or disk.
+        `excused_seconds` is the part of that time spent waiting for this node's bandwidth limit,
+        memory or disk.
         """
         bytes_before, seconds_before, excused_before = self._last
         gained = read_bytes - bytes_before

@@ -253,7 +253,7 @@ def _checksum_url(commit: str) -> str:
 def _prove_largest(bucket: BucketFolder, selection: FileSelection) -> None:
     """Check that the model is readable, by reading a byte of its largest selected object.
 
-    This reveals a denial that an outage of the checksum file's bucket would hide.
+    The checksum file may lie in another bucket. While that is down, a denial still shows here.
     """
     objects = bucket.objects(selection.takes)
     sizes = [(stored.size_bytes, path) for path, stored in objects.items()]

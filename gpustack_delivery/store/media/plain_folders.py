@@ -265,7 +265,7 @@ def _work_folder(folder: Path, manifest: Manifest, filler: Filler) -> Path:
 
 
 def _mark(folder: Path, filler: Filler) -> None:
-    """Create a folder if necessary, and tag it with this `pull`'s request, removing other tags."""
+    """Create a folder if necessary, and record in it which `pull` fills it, and no other."""
     _make_folders(folder)
     os.close(os.open(folder / filler.note, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o666))
     for note in _notes(folder):
