@@ -150,7 +150,7 @@ class Throttle:
             most = max(streams.FIRST_STREAMS, *(window.streams for window in windows))
             self.window = streams.Window(most, rate=sum(window.rate for window in windows))
         self._has_leftovers = len(self._open) > self.window.streams
-        self._withdraw_leftovers()
+        self._withdraw_leftovers(now)
         self._withdraw_ignored(now)
         self.due = inf
         if self._open:
@@ -186,7 +186,7 @@ class Throttle:
         self._limit(name, refusal.lowered(self.limits.get(name), now), str(failure))
         return refusal.is_surplus
 
-    def _withdraw_leftovers(self) -> None:
+    def _withdraw_leftovers(self, now: float) -> None:
         """Abort the surplus of slow read-ahead when the node returns to its first streams.
 
         No request starts while too many are open, not even the one that the hash is waiting for.
@@ -196,7 +196,7 @@ class Throttle:
         if not (is_slow and self.window.streams == streams.FIRST_STREAMS):
             return
         running = [one for one in self._open if not one.wanted.open_request.aborted]
-        ahead = [one for one in reversed(running) if not one.plan.leads(one.position)]
+        ahead = [one for one in reversed(running) if _is_slow_read_ahead(one, now)]
         for request in ahead[: max(len(running) - self.window.streams, 0)]:
             request.take_back()
 
@@ -229,6 +229,19 @@ class Throttle:
         if name not in self.limits:
             _log.info("using fewer streams at a busy source: host=%s: %s", name, why)
         self.limits[name] = limit
+
+
+def _is_slow_read_ahead(request: RunningRequest, now: float) -> bool:
+    """Return whether a request reads ahead, and mostly waits for its source, not for this node.
+
+    Bytes that the bandwidth limit or the disk holds back have already filled the socket's buffers.
+    After an abort, the source would have to send them again.
+    """
+    held_seconds = request.held_up_seconds
+    if request.heard_at is None:  # It is waiting for this node right now.
+        held_seconds += now - request.held_since
+    is_held_back = held_seconds > (now - request.sent_at) / 2
+    return not (is_held_back or request.plan.leads(request.position))
 
 
 def _awaits_origin(request: RunningRequest) -> bool:

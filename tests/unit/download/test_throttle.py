@@ -16,7 +16,7 @@ import pytest
 from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node.streams import Period, Window
-from gpustack_delivery.download import scheduler
+from gpustack_delivery.download import limits, scheduler
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.limits import Budget, NodeMemory
 from gpustack_delivery.download.plan import FilePlan, RunningRequest, SourceStats
@@ -214,6 +214,17 @@ def test_a_node_with_peers_does_not_race_them_for_a_full_link(engine, has_peers,
     for _ in range(8):
         node.receive(node.throttle.window.streams * kib_each * 1024)
     assert node.throttle.window.streams == streams
+
+
+def test_a_bandwidth_limit_does_not_make_a_source_send_bytes_twice(engine, monkeypatch):
+    """What the limit holds back is already in the socket's buffers, and an abort would drop it."""
+    monkeypatch.setattr(limits, "UNIT_BYTES", PIECE // 8)
+    files = {"f": pattern(PIECE * 40)}
+    hub = ModestHub(engine, files)
+    engine.scheduler.change(concurrency=64, bytes_per_second=PIECE)
+    streams_that_it_took(engine, files)
+    assert hub.most_open > 8
+    assert sum(wanted.end - wanted.start for wanted in hub.asked) == len(files["f"])
 
 
 def test_a_slow_link_gets_few_streams(engine):
