@@ -10,7 +10,7 @@ from tests.repository.tree import sources
 PAGE_READERS: Final = {
     "kube.objects.list_pages",
     "kube.informer._list",
-    "kube.fence.__init__",
+    "kube.fence.list_page",
     "kube.optional.list_page",
     "peers.directory.reaches_api_server",  # which ignores the items
     "peers.directory._look_up",  # which asks a peer instead if there is a second page
