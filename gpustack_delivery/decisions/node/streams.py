@@ -7,7 +7,7 @@ The configured concurrency is a ceiling. Below it, a node uses what has been sho
   Once the link, the disk or the CPU is full, more streams only divide the rate, and it stays.
   If the first streams were enough, the node returns to them for a while. Among peers, it also
   returns to them if its streams crowd each other on a slow link, to check that it needs more.
-- `most_in_chain`: among peers, no more streams than each deliver a piece in five seconds.
+- `most_in_chain`: among peers, no more streams than each deliver a piece in ten seconds.
 - `ServerLimit`: no more requests at a server than it was serving when it refused or ignored one.
 - `memory_bytes`: memory for a second of the rate, beyond what a modest node needs.
 
@@ -42,8 +42,8 @@ _CROWDED_BYTES_PER_SECOND: Final = 1e6
 
 Even the shortest request then takes over a second, so much is read ahead and is late for peers.
 """
-_PIECE_SECONDS: Final = 5.0
-"""Peers that wait longer than this for the next piece of a file begin to turn to the origin."""
+_PIECE_SECONDS: Final = 10.0
+"""Peers wait this long for the next piece. With less, a slow source would get too few streams."""
 _KEPT: Final = 0.75
 """The part of the window that outlasts one bad period, such as a pause of the disk."""
 _RATE_SECONDS: Final = 2.0

@@ -28,6 +28,7 @@ from gpustack_delivery.download.throttle import Throttle
 from gpustack_delivery.errors import FailureReason
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.net.http import TransportError
+from gpustack_delivery.store.workers import PIECE_BYTES
 from tests.unit.download.harness import (
     PIECE,
     EngineHarness,
@@ -163,7 +164,7 @@ class MeasuredNode:
     """A throttle whose window is kept full of requests that never end, as on a very slow link."""
 
     def __init__(self, engine: EngineHarness, *, has_peers: bool) -> None:
-        self.throttle = Throttle(MIB)
+        self.throttle = Throttle(PIECE_BYTES)
         self.requests: list[RunningRequest] = []
         self._hub = SourceStats(ModestHub(engine, {}))
         self._plan = FilePlan(entry("f", pattern(PIECE)), 0)
