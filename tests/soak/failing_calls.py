@@ -98,9 +98,8 @@ def from_a_medium(cache):
     files |= {f"tree/{path}": content for path, content in FILES.items()}
     top = hex_of(MANIFEST.digest)
     members = [(f"{top}/{name}", len(it), io.BytesIO(it)) for name, it in files.items()]
-    medium = SimpleNamespace(members=lambda: members)
     Importer(cache.root, cache.workers, Handler(cache, FakeMounts(), set).handle).run(
-        medium, lambda *_: None
+        members, lambda *_: None
     )
 
 

@@ -196,7 +196,7 @@ def test_a_failed_lookup_refuses_only_pods_whose_claim_names_an_artifact(install
     def fail(*_, **__):
         raise UnreachableError("down")
 
-    monkeypatch.setattr(pods, "get_or_none", fail)
+    monkeypatch.setattr(pods, "get_artifact", fail)
     assert "affinity" not in stored(installation, pod(INLINE))
     assert "down" in installation.refused(pod(claim("model-artifact.tiny"))).message
 

@@ -115,7 +115,7 @@ class History:
         files = {LISTING: encode_listing(manifest_of(TREES[digest]))}
         files |= {f"tree/{path}": content for path, content in TREES[digest].items()}
         members = [(f"{hex_of(digest)}/{p}", len(c), io.BytesIO(c)) for p, c in files.items()]
-        medium = Mock(members=lambda: members[: self.random.randint(2, 4)])
+        medium = members[: self.random.randint(2, 4)]
         owner = Handler(self.cache, FakeMounts(), set)
         Importer(self.cache.root, self.cache.workers, owner.handle).run(medium, Mock())
 
