@@ -266,8 +266,8 @@ def test_the_manuals_options_get_a_token(web, cloud, word, audience):
 _IN_RELEASE_0_5 = """
 import json, sys
 import responses
-from gpustack_delivery.api_types.resources import SECRETS, SERVICE_ACCOUNTS
-from gpustack_delivery.api_types.settings import S3_ENDPOINTS
+from gpustack_delivery.vocabulary.resources import SECRETS, SERVICE_ACCOUNTS
+from gpustack_delivery.vocabulary.settings import S3_ENDPOINTS
 from tests.unit.worker.controllers.test_bucket_checks import *
 secrets, entry = json.load(sys.stdin)
 with responses.RequestsMock() as web, ArtifactHarness(hub=Bucket()) as run:
