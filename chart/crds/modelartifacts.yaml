@@ -375,7 +375,8 @@ spec:
                     Resolved is True if the artifact can be mounted. Degraded is True if the last check of the source
                     failed; mounts still work while Resolved is True. Signed names who signed the files, if a
                     signature was verified. CredentialExpiring is there while nothing renews a credential that is
-                    about to expire.
+                    about to expire. CredentialMissing is there while a running Pod's volume omits the artifact's
+                    Secret, and is True if the source requires it.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:
@@ -385,9 +386,9 @@ spec:
                       type:
                         type: string
                         description: >-
-                          Resolved, Degraded, Signed or CredentialExpiring. HubUnreachable is False while a hub's error
-                          responses keep expectedDigest from standing in, and True while it stands in and no node has
-                          the model.
+                          Resolved, Degraded, Signed, CredentialExpiring or CredentialMissing. HubUnreachable is False
+                          while a hub's error responses keep expectedDigest from standing in, and True while it stands
+                          in and no node has the model.
                         maxLength: 316
                       status:
                         type: string

@@ -34,6 +34,7 @@ HUB_UNREACHABLE: Final = "HubUnreachable"  # set only with Degraded, under an ex
 SIGNED: Final = "Signed"  # present only after a signature was verified
 _SIGNER_SEPARATOR: Final = ", "
 CREDENTIAL_EXPIRING: Final = "CredentialExpiring"  # removed instead of becoming False
+CREDENTIAL_MISSING: Final = "CredentialMissing"  # present only while a volume omits the Secret
 
 # The attributes of the inline volume that mounts an artifact.
 ATTRIBUTE_ARTIFACT: Final = "artifact"

@@ -34,8 +34,8 @@ _HELP: Final = {
     "stranded_artifacts": "Artifacts that neither a hub nor a node can deliver.",
     "unrestartable_pods": (
         "Running Pods that could not be started again: `ArtifactRevoked`, `ArtifactDeleted`, "
-        "`ArtifactReplaced`, `SecretDeleted`, `SecretEmptied`, `ClaimDeleted`, `DigestUntrusted`, "
-        "`NoSource`, or soon (`RevocationDue`). Absent where it is unknown."
+        "`ArtifactReplaced`, `SecretDeleted`, `SecretEmptied`, `SecretOmitted`, `ClaimDeleted`, "
+        "`DigestUntrusted`, `NoSource`, or soon (`RevocationDue`). Absent where it is unknown."
     ),
     "invalid_settings": "Settings whose stored value is invalid, or stored under a misspelled key.",
     "expiring_credentials": (

@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import NamedTuple, Self
 
 from gpustack_delivery.api_types.artifact import (
+    CREDENTIAL_MISSING,
     DEGRADED,
     ArtifactStatus,
     ClaimSource,
@@ -43,6 +44,7 @@ class Obstacle(StrEnum):
     ARTIFACT_REVOKED = "ArtifactRevoked"
     SECRET_DELETED = "SecretDeleted"  # noqa: S105 - no password
     SECRET_EMPTIED = "SecretEmptied"  # noqa: S105 - no password
+    SECRET_OMITTED = "SecretOmitted"  # noqa: S105 - no password
     CLAIM_DELETED = "ClaimDeleted"
     DIGEST_UNTRUSTED = "DigestUntrusted"
     NO_SOURCE = "NoSource"
@@ -163,6 +165,9 @@ class Restarts:
             login = private.kind if private and not is_fallback(status) else None
             if login and self.is_empty(login, volume.secret, namespace):
                 return Obstacle.SECRET_EMPTIED, f"{secret} has no credential for a download"
+        if not volume.secret and holds(status.conditions, CREDENTIAL_MISSING):
+            why = f"the volume names no Secret, and the source of {name} requires one"
+            return Obstacle.SECRET_OMITTED, why
         store = self.stores.get(node)
         if is_fallback(status) and store and is_untrusted(store.status, status.digest):
             why = f"{name} has only an expectedDigest, which no longer gives access to the copy"

@@ -8,12 +8,17 @@ from dataclasses import replace
 from functools import cache, cached_property, partial
 from typing import Final
 
-from gpustack_delivery.api_types.artifact import DEGRADED, ArtifactStatus, ModelArtifact
-from gpustack_delivery.api_types.conditions import holds
+from gpustack_delivery.api_types.artifact import (
+    CREDENTIAL_MISSING,
+    DEGRADED,
+    ArtifactStatus,
+    ModelArtifact,
+)
+from gpustack_delivery.api_types.conditions import find, holds
 from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS, ModelDeployment
 from gpustack_delivery.api_types.node_store import ModelState
 from gpustack_delivery.api_types.resources import CLAIMS, SECRETS, Json, Resource
-from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
+from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.doctor.pods.containers import (
@@ -54,6 +59,7 @@ from gpustack_delivery.node.attempt_errors import SOURCE_FAILURES
 from gpustack_delivery.worker.informers import SecretFacts
 
 _KEEP_THEM: Final = "; keep the Pods until a new one has started, and postpone drains"
+_NAME_THE_SECRET: Final = "add nodePublishSecretRef: {{name: {}}} to the volume"
 _CANNOT_RESTART: Final = "would not survive an eviction or a reboot"
 _NO_PLUGIN: Final = (
     "let the plugin run there: check modelManager.nodeSelector, modelManager.tolerations and the "
@@ -202,6 +208,8 @@ class Judge:
                 remedy = "it goes with its last Pod, so copy the model to a new claim and artifact"
             elif cause in {Obstacle.SECRET_DELETED, Obstacle.SECRET_EMPTIED}:
                 remedy = "restore it"
+            elif cause is Obstacle.SECRET_OMITTED and artifact:
+                remedy = _NAME_THE_SECRET.format(artifact.secret_name)
             elif cause is Obstacle.DIGEST_UNTRUSTED:
                 remedy = REFUSAL_REMEDY
             elif cause is Obstacle.NO_SOURCE and artifact and artifact.status.nodes.ready:
@@ -212,15 +220,16 @@ class Judge:
         return found
 
     def _of_doubt(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
-        """Warn of an obstacle to a restart that only the source could confirm."""
+        """Warn of an omitted Secret until the source has said whether it is needed."""
         artifact = artifact_of(self._objects, pod, volume)
-        source = artifact.spec.source if artifact else None
-        if volume.secret or not (isinstance(source, RemoteSource) and source.secret_name):
+        if volume.secret or not (artifact and artifact.secret_name):
+            return None
+        if find(artifact.status.conditions, CREDENTIAL_MISSING):
             return None
         return Diagnosis(
             "may not start on a node that lacks the model",
             f"the ModelArtifact {volume.artifact} has a Secret, but the volume names none",
-            f"add nodePublishSecretRef: {{name: {source.secret_name}}} to the volume",
+            _NAME_THE_SECRET.format(artifact.secret_name),
         )
 
     def _of_waiting(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
