@@ -154,25 +154,34 @@ class Restarts:
         if refused:
             revoked = not (status.is_resolved or never_mounts(volume, artifact))
             return Obstacle.ARTIFACT_REVOKED if revoked else Obstacle.ARTIFACT_REPLACED, refused
-        source = artifact.spec.source
-        private = source if isinstance(source, RemoteSource) and source.secret_name else None
-        # The artifact's own Secret is in order, or the artifact would not be resolved.
-        if volume.secret and not (private and volume.secret == private.secret_name):
-            secret = f"the volume's Secret {volume.secret}"
-            if self.is_deleted(SECRETS, volume.secret, namespace):
-                return Obstacle.SECRET_DELETED, f"{secret} does not exist"
-            # Only peers deliver a fallback, and they ask for no credential.
-            login = private.kind if private and not is_fallback(status) else None
-            if login and self.is_empty(login, volume.secret, namespace):
-                return Obstacle.SECRET_EMPTIED, f"{secret} has no credential for a download"
-        if not volume.secret and holds(status.conditions, CREDENTIAL_MISSING):
-            why = f"the volume names no Secret, and the source of {name} requires one"
-            return Obstacle.SECRET_OMITTED, why
+        of_secret = self._of_secret(namespace, volume, artifact)
+        if of_secret:
+            return of_secret
         store = self.stores.get(node)
         if is_fallback(status) and store and is_untrusted(store.status, status.digest):
             why = f"{name} has only an expectedDigest, which no longer gives access to the copy"
             return Obstacle.DIGEST_UNTRUSTED, why
         return self._of_delivery(name, status)
+
+    def _of_secret(
+        self, namespace: str, volume: VolumeAttributes, artifact: ModelArtifact
+    ) -> tuple[Obstacle, str] | None:
+        source, status = artifact.spec.source, artifact.status
+        if not volume.secret and holds(status.conditions, CREDENTIAL_MISSING):
+            why = f"the volume names no Secret, and the source of {volume.artifact} requires one"
+            return Obstacle.SECRET_OMITTED, why
+        # The artifact's own Secret is in order, or the artifact would not be resolved.
+        if not volume.secret or volume.secret == artifact.secret_name:
+            return None
+        secret = f"the volume's Secret {volume.secret}"
+        if self.is_deleted(SECRETS, volume.secret, namespace):
+            return Obstacle.SECRET_DELETED, f"{secret} does not exist"
+        # Only peers deliver a fallback, and they ask for no credential.
+        if not (isinstance(source, RemoteSource) and source.secret_name) or is_fallback(status):
+            return None
+        if self.is_empty(source.kind, volume.secret, namespace):
+            return Obstacle.SECRET_EMPTIED, f"{secret} has no credential for a download"
+        return None
 
     def _of_delivery(self, name: str, status: ArtifactStatus) -> tuple[Obstacle, str] | None:
         is_degraded = holds(status.conditions, DEGRADED)
