@@ -59,7 +59,7 @@ from gpustack_delivery.node.attempt_errors import SOURCE_FAILURES
 from gpustack_delivery.worker.informers import SecretFacts
 
 _KEEP_THEM: Final = "; keep the Pods until a new one has started, and postpone drains"
-_NAME_THE_SECRET: Final = "add nodePublishSecretRef: {{name: {}}} to the volume"
+_ADD_REFERENCE: Final = "add nodePublishSecretRef: {{name: {}}} to the volume"
 _CANNOT_RESTART: Final = "would not survive an eviction or a reboot"
 _NO_PLUGIN: Final = (
     "let the plugin run there: check modelManager.nodeSelector, modelManager.tolerations and the "
@@ -209,7 +209,7 @@ class Judge:
             elif cause in {Obstacle.SECRET_DELETED, Obstacle.SECRET_EMPTIED}:
                 remedy = "restore it"
             elif cause is Obstacle.SECRET_OMITTED and artifact:
-                remedy = _NAME_THE_SECRET.format(artifact.secret_name)
+                remedy = _ADD_REFERENCE.format(artifact.secret_name)
             elif cause is Obstacle.DIGEST_UNTRUSTED:
                 remedy = REFUSAL_REMEDY
             elif cause is Obstacle.NO_SOURCE and artifact and artifact.status.nodes.ready:
@@ -229,7 +229,7 @@ class Judge:
         return Diagnosis(
             "may not start on a node that lacks the model",
             f"the ModelArtifact {volume.artifact} has a Secret, but the volume names none",
-            _NAME_THE_SECRET.format(artifact.secret_name),
+            _ADD_REFERENCE.format(artifact.secret_name),
         )
 
     def _of_waiting(self, pod: Json, volume: VolumeAttributes) -> Diagnosis | None:
