@@ -15,12 +15,13 @@ from gpustack_delivery.api_types.artifact import CREDENTIAL_MISSING, ArtifactSta
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, find
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.artifacts.artifact_conditions import (
+    held_seconds,
     with_condition,
     without_condition,
 )
 from gpustack_delivery.decisions.artifacts.connection_changes import failed_trial, gets_trials
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure, without_foreign_refusal
-from gpustack_delivery.decisions.artifacts.resolution import source_step
+from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction
 from gpustack_delivery.decisions.artifacts.retry_delays import UNAVAILABLE_SECONDS, retry_delay
 from gpustack_delivery.decisions.pods.restarting import PodNeeds
 from gpustack_delivery.decisions.settings import REVALIDATE_INTERVAL, needs_own_refusal
@@ -115,10 +116,14 @@ class AnonymousChecks:
     def _ask(self, anonymous: ModelArtifact) -> _Answer:
         values = self._context.settings.values()
         interval = REVALIDATE_INTERVAL.value(values)
-        action = source_step(anonymous.spec, anonymous.status).action
+        # A listing would prove nothing, because that of a gated model may be public.
         with leaving_a_reserve():
             outcome = self._sources.run(
-                anonymous, action, renewed=False, check=None, interval_seconds=interval
+                anonymous,
+                ResolutionAction.PROBE,
+                renewed=False,
+                check=None,
+                interval_seconds=interval,
             )
         now = self._context.clock.monotonic()
         if outcome is None:  # interrupted by new Settings
@@ -128,7 +133,10 @@ class AnonymousChecks:
         if not isinstance(outcome, StepFailure):
             return _Answer(_PUBLIC, now + interval)
         if outcome.reason in _REFUSALS:
-            return _Answer(_PRIVATE, now + interval)
+            # A gateway's passing error looks the same, and must not keep the alert on for a day.
+            time = self._context.clock.now()
+            lasted = held_seconds(anonymous.status, (CREDENTIAL_MISSING,), _PRIVATE.reason, time)
+            return _Answer(_PRIVATE, now + retry_delay(outcome, lasted or 0.0))
         return _Answer(None, now + retry_delay(outcome))
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 
 import pytest
 
-from emulator.hubs import Status
+from emulator.hubs import HtmlPage, Status
 from gpustack_delivery.api_types.artifact import CREDENTIAL_MISSING, ModelArtifact
 from gpustack_delivery.api_types.conditions import find
 from tests.unit.cli.doctor.test_cluster import run_doctor
@@ -80,9 +81,12 @@ def test_the_source_is_asked_only_for_such_pods_and_once_for_all(env: Installati
     assert (verdict(env), anonymous_requests(env)) == (None, 0)
     mount_without_the_secret(env)
     env.until(lambda: verdict(env) == "True", "the source has answered")
+    env.cluster.settle()
     asked = anonymous_requests(env)
-    mount_without_the_secret(env, "second")
-    env.until(lambda: unrestartable(env)["SecretOmitted"] == 2, "both count")
+    add_pod(env, "second", {"artifactName": "own"})
+    # The clock stands still, because a refusal is asked about again after a minute.
+    env.until(lambda: unrestartable(env)["SecretOmitted"] == 2, "both count", 0)
+    env.cluster.settle()
     assert anonymous_requests(env) == asked > 0
 
 
@@ -96,3 +100,36 @@ def test_an_outage_is_no_refusal_and_the_source_is_asked_again(env: Installation
     assert "may not start on a node that lacks the model" in run_doctor(env.cluster, capsys)["Pods"]
     env.hub.faults.clear()
     env.until(lambda: verdict(env) == "True", "the source has answered", 10)
+
+
+def test_a_public_listing_does_not_make_a_model_with_an_expected_digest_public(
+    env: Installation,
+) -> None:
+    files = {"config.json": b"{}"}  # The hub hides only the hashes of large files.
+    env.hub.add_repository("acme/own", files, readers=["a"], gated=True)
+    spec = {"source": {"huggingFace": {"repository": "acme/own", "secretRef": {"name": "hub"}}}}
+    create(env, "ModelArtifact", "first", "team-a", spec=spec)
+    digest = env.resolved("first", "team-a")
+    create(env, "ModelArtifact", "own", "team-a", spec=spec | {"expectedDigest": digest})
+    env.resolved("own", "team-a")
+    assert env.mounted("right", "own", "team-a") == files
+    add_pod(env, "lucky", {"artifactName": "own"})
+    env.until(lambda: verdict(env), "the source has answered")
+    assert verdict(env) == "True"
+
+
+def test_a_passing_refusal_does_not_last_until_the_next_revalidation(env: Installation) -> None:
+    cache_a_model(env)
+    env.hub.faults.add(HtmlPage(404), at="any")
+    mount_without_the_secret(env)
+    env.until(lambda: verdict(env) == "True", "a gateway has refused")
+    env.hub.faults.clear()
+    env.until(lambda: verdict(env) == "False", "the source is asked again")
+
+
+def test_the_log_does_not_blame_the_artifacts_token(env: Installation, caplog) -> None:
+    caplog.set_level(logging.INFO)
+    cache_a_model(env, private=True)
+    mount_without_the_secret(env)
+    env.until(lambda: verdict(env) == "True", "the source has answered")
+    assert "artifact team-a/own (asked without a credential): AccessDenied" in caplog.text
