@@ -27,9 +27,9 @@ def creates_stores_for_any_csi_driver(patch: Patch) -> None:
 def makes_the_csi_driver_the_owner(patch: Patch) -> None:
     write = NodeStores._write
 
-    def written(self: Any, name: str, node: Any, *given: Any) -> None:
+    def written(self: Any, name: str, node: Any, *given: Any) -> Any:
         driver = self._informers.csi_drivers.get(DRIVER_NAME)
-        write(self, name, replace(node, uid=driver.uid), *given)
+        return write(self, name, replace(node, uid=driver.uid), *given)
 
     def owner(_version: str, _kind: str, _name: str, uid: str, **more: Any) -> OwnerReference:
         return OwnerReference(CSI_DRIVERS.api_version, CSI_DRIVERS.kind, DRIVER_NAME, uid, **more)

@@ -142,6 +142,7 @@ def lists_the_recent_before_the_mounted(patch: Patch) -> None:
     """Deliberate bug: give mounted models no priority when `status.models` is truncated."""
     rank = reporting._rank
     patch.setattr(reporting, "_rank", lambda entry: rank(replace(entry, referenced=False)))
+    patch.setattr(reporting, "_is_kept", lambda entry, pinned: entry.digest in pinned)
 
 
 @breaks("NS-RES-21")
@@ -152,8 +153,7 @@ def hides_the_capped_watermark(patch: Patch) -> None:
 
 @breaks("NS-RES-22")
 def ignores_a_missing_ca_bundle(patch: Patch) -> None:
-    bundle = configuration._bundle
-    patch.setattr(configuration, "_bundle", lambda *given: (bundle(*given)[0], None))
+    patch.setattr(configuration, "_bundle", lambda name, bundle_of: bundle_of(name) or "")
 
 
 @breaks("NS-RES-23")
