@@ -22,6 +22,7 @@ from typing import Final
 
 from gpustack_delivery.api_types.node_store import ZONE_LABEL
 from gpustack_delivery.decisions.chain.order import rank
+from gpustack_delivery.decisions.chain.state import PERIOD_SECONDS
 from spec_tests import contract
 from spec_tests.waiting import pause
 from tests.performance.bench import Bench
@@ -36,7 +37,8 @@ _ZONES: Final = 3
 _PEER_PORT: Final = 32445
 _BITS_PER_SECOND: Final = 100_000_000
 _MODEL: Final = Scenario("four files of 64 MiB", 4, 64 * MIB, tls=False)
-_FAULT_SECONDS: Final = 10
+_FAULT_SECONDS: Final = 5.5 * PERIOD_SECONDS
+"""Nodes look at their sources once a period. At its end, chance would add two seconds or none."""
 _FROZEN_SECONDS: Final = 1.5
 _ALARMS: Final = ("peer left:", "reading from the hub, because")
 _HEALTHY: Final = "a healthy fleet"
@@ -107,7 +109,7 @@ def _slow_root(fleet: _Fleet, healthy_seconds: float) -> list[MeasuredRow]:
         fleet.network.limit_both_ways(root.node.name, _BITS_PER_SECOND)
         delivered.result()
     row = Row(
-        "8 nodes beside a head with a fifth of the link", "s", _HEALTHY, at_most=1.4, tracked=True
+        "8 nodes beside a root with a fifth of the link", "s", _HEALTHY, at_most=1.4, tracked=True
     )
     return [row.compare([seconds], [healthy_seconds])]
 
