@@ -22,7 +22,6 @@ from typing import Final
 
 from gpustack_delivery.api_types.node_store import ZONE_LABEL
 from gpustack_delivery.decisions.chain.order import rank
-from gpustack_delivery.decisions.chain.state import PERIOD_SECONDS
 from spec_tests import contract
 from spec_tests.waiting import pause
 from tests.performance.bench import Bench
@@ -37,8 +36,7 @@ _ZONES: Final = 3
 _PEER_PORT: Final = 32445
 _BITS_PER_SECOND: Final = 100_000_000
 _MODEL: Final = Scenario("four files of 64 MiB", 4, 64 * MIB, tls=False)
-_FAULT_SECONDS: Final = 5.5 * PERIOD_SECONDS
-"""Nodes look at their sources once a period. At its end, chance would add two seconds or none."""
+_FAULT_SECONDS: Final = 10
 _FROZEN_SECONDS: Final = 1.5
 _ALARMS: Final = ("peer left:", "reading from the hub, because")
 _HEALTHY: Final = "a healthy fleet"
