@@ -7,8 +7,9 @@ DEMO   := .venv-demo
 ENGINES := .venv-engines
 CHECK_PYTHON = $(PYTHON) tools/check_machine.py
 PYTEST := $(BIN)/python -m pytest
-# The tests share two workers. Those of the specification often wait, so it takes three to fill two cores.
-SPEC_WORKERS := $(or $(WORKERS),3)
+# The tests share two workers. Those of `make test` often wait, so it takes more to fill two cores.
+QUICK_WORKERS := $(or $(WORKERS),3)
+SPEC_WORKERS := $(or $(WORKERS),5)
 WORKERS ?= 2
 # Tests start hundreds of processes; without cached bytecode each compiles the sources again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -82,7 +83,7 @@ check: $(READY)
 	$(BIN)/mypy
 
 quick: $(READY)
-	$(AS_USER) $(PYTEST) $(SUITES) -m 'not slow' $(PARALLEL)
+	$(AS_USER) $(PYTEST) $(SUITES) -m 'not slow' -q -n $(QUICK_WORKERS) --dist loadfile
 
 spec: $(READY) ## run the executable specification against our own programs, and write its report
 	$(PYTEST) $(SPEC) -n $(SPEC_WORKERS) --dist worksteal --idle-rights conformance/idle-rights.toml
