@@ -10,17 +10,24 @@ from typing import Any, Final
 
 import pytest
 
+from emulator.faults import Refuse
 from spec_tests import contract
-from spec_tests.access import expect_refused_answer
 from spec_tests.judging import OVERLAPS, judging
 from spec_tests.scenario import World, Worlds
+from spec_tests.store_writers import (
+    EXTRA,
+    expect_denial,
+    plugin_pod,
+    set_driver,
+    stored,
+    write_status,
+)
 from spec_tests.strict_dict import only
 from spec_tests.targets import Unsupported
 from spec_tests.warming import PrefetchWorld
 
 pytestmark = pytest.mark.worker
 
-EXTRA: Final = "authentication.kubernetes.io"
 PLUGIN_ONLY: Final = "only the model-manager plugin writes a NodeModelStore's status"
 BOUND: Final = "the plugin's token must be bound to its Pod"
 OWN_NODE: Final = "the plugin writes only the status of the node its Pod runs on"
@@ -33,66 +40,6 @@ def world(worlds: Worlds) -> World:
     """Give a world with a worker, two nodes and no plugin: the CSINodes are the test's to write."""
     # One name begins with the other, which a careless comparison takes for the same.
     return worlds(nodes=("node-a", "node-a2"), worker=True, plugins=False)
-
-
-def set_driver(world: World, node: str, *, listed: bool) -> None:
-    """Add the driver to a node's CSINode, or remove it. Another vendor's driver always stays."""
-    found = world.api.get("storage.k8s.io/v1", "CSINode", node)
-    drivers = ["other.csi.example"]
-    if listed:
-        drivers.append(contract.DRIVER)
-    found["spec"] = {"drivers": [{"name": name, "nodeID": node} for name in drivers]}
-    world.api.update(found)
-
-
-def stored(world: World, node: str = "node-a") -> dict[str, Any]:
-    """List the driver on a node's CSINode; return the NodeModelStore that the worker creates."""
-    set_driver(world, node, listed=True)
-    world.until(
-        lambda: world.nodes[node].store() or None,
-        f"the worker creates the NodeModelStore of {node}",
-        within_seconds=60,
-    )
-    world.advance(0)  # A second write, of spec.kubelet, would conflict with the test's own.
-    return world.nodes[node].store()
-
-
-def plugin_pod(world: World, node: str, name: str = "plugin") -> dict[str, str]:
-    """Create a Pod of the plugin's account on a node; return the extras of a token bound to it."""
-    pod = world.api.create(
-        {
-            "apiVersion": "v1",
-            "kind": "Pod",
-            "metadata": {"name": name, "namespace": contract.OPERATOR_NAMESPACE},
-            "spec": {
-                "nodeName": node,
-                "serviceAccountName": world.backend.plugin_user.rpartition(":")[2],
-                "containers": [{"name": "main", "image": "plugin"}],
-            },
-        }
-    )
-    world.advance(0)  # A webhook may look the Pod up in a cache.
-    return {f"{EXTRA}/pod-name": name, f"{EXTRA}/pod-uid": pod["metadata"]["uid"]}
-
-
-def write_status(
-    world: World, store: Mapping[str, Any], user: str, extra: Mapping[str, str]
-) -> tuple[int, str]:
-    """Write a node's status as a given user, and return the response."""
-    now = world.api.get(contract.API, "NodeModelStore", store["metadata"]["name"])
-    # Every write changes something, because a webhook may admit one that does not.
-    size = now.get("status", {}).get("capacity", {}).get("totalBytes", 0) + 1
-    now["status"] = {
-        "observedGeneration": 1,
-        "capacity": {"totalBytes": size, "storedBytes": 0, "usedPercent": 0},
-    }
-    path = f"/apis/{contract.API}/nodemodelstores/{store['metadata']['name']}/status"
-    return world.as_user(user, extra).put(path, now)
-
-
-def expect_denial(answer: tuple[int, str], words: str, what: str) -> None:
-    """Check that a status write was refused, with a message that contains `words`."""
-    expect_refused_answer(answer, f"a status write {what}", words)
 
 
 @pytest.mark.rule("NS-OWN-01", "NS-RES-01")
@@ -118,6 +65,28 @@ def test_the_node_store_is_owned_by_its_node(world: World) -> None:
         uid = world.api.get("v1", "Node", name)["metadata"]["uid"]
         expected = {"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid}
         assert {key: owner[key] for key in expected} == expected, f"the owner of {name}'s store"
+
+
+@pytest.mark.rule("NS-RES-02")
+@pytest.mark.emulator_only
+def test_a_recreated_node_owns_its_store(world: World) -> None:
+    """A Node is deleted and registers again under its name. Its NodeModelStore is owned by the new
+    Node, because Kubernetes would remove an object with the old UID.
+    """
+    stored(world)
+    world.api.delete("v1", "Node", "node-a")
+    world.advance(5)  # Its CSINode goes with it.
+    named = {"metadata": {"name": "node-a"}}
+    node = world.api.create({"apiVersion": "v1", "kind": "Node", **named})
+    world.advance(0)
+    spec = {"drivers": [{"name": contract.DRIVER, "nodeID": "node-a"}]}
+    world.api.create({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", **named, "spec": spec})
+
+    def owners() -> list[str]:
+        metadata = world.nodes["node-a"].store().get("metadata", {})
+        return [owner["uid"] for owner in metadata.get("ownerReferences", ())]
+
+    world.expect("the UIDs that own the recreated node's store", owners, [node["metadata"]["uid"]])
 
 
 @pytest.mark.rule("NS-RES-03", "NS-OWN-04", "NS-RES-02")
@@ -414,6 +383,20 @@ def test_the_bound_pod_must_exist_with_its_uid(world: World) -> None:
     }
     for case, extra in tokens.items():
         expect_denial(write_status(world, store, user, extra), "", f"for a Pod {case}")
+
+
+@pytest.mark.rule("NS-OWN-15")
+@pytest.mark.emulator_only
+def test_a_failed_pod_lookup_admits_nothing(world: World) -> None:
+    """The API server fails every read of a Pod, and a token is bound to a Pod that does not exist.
+    Its status write fails, with any error.
+    """
+    store = stored(world)
+    extra = {**plugin_pod(world, "node-a"), f"{EXTRA}/pod-name": "never"}
+    for verb in ("get", "list"):
+        world.backend.cluster.faults.add(Refuse(500), verb=verb, resource="pods")
+    code, _ = write_status(world, store, world.backend.plugin_user, extra)
+    assert code >= 400, "the HTTP status of a status write while its Pod cannot be looked up"
 
 
 @pytest.mark.rule("NS-OWN-16")

@@ -6,10 +6,12 @@ from contextlib import closing
 
 import pytest
 
+from emulator.faults import Delay
 from spec_tests import contract
 from spec_tests.judging import WITH_ADDITION
 from spec_tests.peers import PeerClient, file_path, tree_path
 from spec_tests.scenario import World, Worlds
+from spec_tests.targets import Inapplicable
 from spec_tests.targets.loopback import free_port
 from spec_tests.worlds import TINY
 
@@ -133,6 +135,23 @@ def test_a_token_review_is_not_cached_past_expiry(world: World) -> None:
     # An API server accepts a token for a minute past its expiry, and remembers that for 10 s.
     world.advance(5 + 60 + 10 + 1)
     assert client.status(LISTING, token) == 401, "the HTTP status 71 s after the token expired"
+
+
+@pytest.mark.rule("PS-SRV-02")
+@pytest.mark.emulator_only
+def test_a_refused_token_is_reviewed_again(world: World) -> None:
+    """A token that the API server refuses is sent twice. The second request causes a TokenReview of
+    its own, because a refusal is never cached.
+    """
+    client = PeerClient(world, "node-a")
+    token = client.own_token[:-12] + "A" * 12
+    reviews = world.backend.cluster.faults.add(Delay(0), verb="create", resource="tokenreviews")
+    assert client.status(LISTING, token) == 401, "the HTTP status for a wrong signature"
+    before = reviews.hits
+    if not before:
+        raise Inapplicable("the plugin refuses a wrong signature without a TokenReview")
+    assert client.status(LISTING, token) == 401, "the HTTP status for the same token again"
+    assert reviews.hits > before, "TokenReviews after a refused token came a second time"
 
 
 @pytest.mark.rule("PS-SRV-02")

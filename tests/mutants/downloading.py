@@ -284,3 +284,8 @@ def delays_the_first_mount(original: Any, self: Any, digest: str, waiting: Any) 
     marker = self._markers.get(digest)
     fresh = marker is not None and self._clock.now() - marker.published_at < 300
     return original(self, "" if fresh else digest, waiting)
+
+
+@breaks("NS-DL-16")
+def trusts_an_empty_file(patch: Patch) -> None:
+    patch.setattr(Ingest, "_verify_empty", lambda self, entry: self._advance(entry, 0))

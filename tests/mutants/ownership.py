@@ -43,6 +43,19 @@ def makes_the_csi_node_the_owner(patch: Patch) -> None:
     patch.setattr(node_stores, "NODES", CSI_NODES)
 
 
+@breaks("NS-RES-02")
+def ignores_a_recreated_node(patch: Patch) -> None:
+    write = NodeStores._write
+    uids: dict[tuple[Any, str], str] = {}
+
+    def written(self: Any, name: str, node: Any, *given: Any) -> Any:
+        if uids.setdefault((self, name), node.uid) != node.uid:
+            return None
+        return write(self, name, node, *given)
+
+    patch.setattr(NodeStores, "_write", written)
+
+
 @breaks("NS-OWN-03")
 def keeps_stores_without_the_csi_driver(patch: Patch) -> None:
     patch.setattr(NodeStores, "_remove", do_nothing)
@@ -96,6 +109,11 @@ def accepts_a_token_without_a_pod_uid(patch: Patch) -> None:
 @breaks("NS-OWN-15")
 def skips_the_pod_lookup(patch: Patch) -> None:
     patch.setattr(webhooks, "bound_pod_denials", lambda *_: ())
+
+
+@breaks("NS-OWN-15")
+def admits_after_a_failed_lookup(patch: Patch) -> None:
+    patch.setattr(webhooks.Webhooks, "_lookup_failed", lambda *_: {"allowed": True})
 
 
 @breaks("NS-OWN-16")

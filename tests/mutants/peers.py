@@ -50,6 +50,19 @@ def caches_expired_tokens(patch: Patch) -> None:
 
 
 @breaks("PS-SRV-02")
+def caches_refused_tokens(patch: Patch) -> None:
+    review = tokens.TokenAuthenticator._review
+    refused: set[str] = set()
+
+    def reviewed(self: Any, text: str) -> bool:
+        if text not in refused and not review(self, text):
+            refused.add(text)
+        return text not in refused
+
+    patch.setattr(tokens.TokenAuthenticator, "_review", reviewed)
+
+
+@breaks("PS-SRV-02")
 def accepts_the_api_servers_audience(patch: Patch) -> None:
     audiences = [tokens.AUDIENCE, "https://kubernetes.default.svc"]
 
