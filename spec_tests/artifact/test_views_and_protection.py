@@ -10,6 +10,7 @@ import pytest
 from spec_tests import contract
 from spec_tests.access import may_be_refused
 from spec_tests.contract import one_file
+from spec_tests.judging import ADDITION
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.warming import PrefetchWorld, registered
@@ -160,6 +161,24 @@ def test_a_consumer_blocks_artifact_deletion(world: World) -> None:
 def hold(artifact: dict[str, Any]) -> None:
     """Add the suite's own finalizer to an artifact."""
     artifact["metadata"].setdefault("finalizers", []).append(contract.SUITE_FINALIZER)
+
+
+@pytest.mark.rule("AR-RES-08")
+@ADDITION
+def test_a_consumer_that_no_watch_has_shown_blocks_deletion(world: World) -> None:
+    """The watch of ModelDeployments lags while one is created for an Instance's artifact. That and
+    the Instance are deleted. The artifact must stay in Terminating.
+    """
+    warming = PrefetchWorld(world)
+    artifact = world.artifact("shared")
+    warming.instance("first", artifact)
+    world.advance(0)
+    with world.watches_interrupted("modeldeployments"):
+        warming.deployment("second", artifact)
+        delete_when_protected(world, artifact)
+        warming.delete("Instance", "first")
+        world.stay_idle(5)
+    assert terminating(world) == ["shared"], "the terminating artifacts while a consumer is left"
 
 
 @pytest.mark.rule("AR-RES-08")

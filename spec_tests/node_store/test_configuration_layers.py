@@ -123,6 +123,28 @@ def test_a_store_overrides_a_setting(world: World, target: Any) -> None:
 
 
 @pytest.mark.rule("NS-OWN-04")
+def test_a_field_that_no_layer_sets_is_removed(world: World) -> None:
+    """Someone writes a proxy into a node's spec, and then a Setting changes. Within a minute the
+    spec is the merge of the layers again, which has no proxy.
+    """
+    first_thresholds(world)
+    proxy = {"httpsProxy": "http://proxy.example:3128"}
+    with may_be_refused() as admission:
+        world.api.modify(
+            contract.API, "NodeModelStore", "node-a", lambda it: it["spec"]["hub"].update(proxy)
+        )
+    if admission.refused:
+        raise Inapplicable("only the worker may write a node's spec")
+    world.set_setting("model-store-download-concurrency", "4")
+    world.expect(
+        "spec.download.concurrency and spec.hub.httpsProxy after the Setting changed",
+        lambda: (spec(world)["download"]["concurrency"], spec(world)["hub"].get("httpsProxy", "")),
+        (4, ""),
+        within_seconds=60,
+    )
+
+
+@pytest.mark.rule("NS-OWN-04")
 def test_a_setting_that_changed_without_a_worker_arrives(world: World) -> None:
     """A Setting changes while no worker runs. The next worker brings the existing NodeModelStore up
     to date.

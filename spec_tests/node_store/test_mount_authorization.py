@@ -82,13 +82,14 @@ def test_a_request_without_a_mount_capability_is_refused(world: World) -> None:
     expect_answer(world.node.publish(call), "ABORTED", "the same call with a mount capability")
 
 
-SYMLINK: Final = "through a symlink"
+SYMLINKS: Final = ("through a symlink", "itself a symlink")
 OUTSIDE: Final[dict[str, Callable[[Path, Path], Path]]] = {
     "elsewhere": lambda _, elsewhere: elsewhere / "mount",
     "dot-dot": lambda kubelet, elsewhere: kubelet / "pods" / ".." / ".." / elsewhere.name / "mount",
     "the directory itself": lambda kubelet, _: kubelet,
     "a sibling with the same beginning": lambda kubelet, _: Path(f"{kubelet}-other/pods/mount"),
-    SYMLINK: lambda kubelet, _: kubelet / "pods" / "escape" / "mount",
+    "through a symlink": lambda kubelet, _: kubelet / "pods" / "escape" / "mount",
+    "itself a symlink": lambda kubelet, _: kubelet / "pods" / "escape",
     "relative": lambda _, __: Path("pods/mount"),
 }
 
@@ -106,7 +107,7 @@ def test_a_target_outside_kubelets_directory_is_refused(world: World, *, additio
     # The link is relative, because on a cluster the node has these folders under another path.
     (node.pods_dir / "escape").symlink_to(f"../../{elsewhere.name}")
     for name, path_of in OUTSIDE.items():
-        if addition == (name == SYMLINK):
+        if addition == (name in SYMLINKS):
             target = path_of(node.kubelet_dir, elsewhere)
             expect_refusal(world, replace(call, target=target), f"at {target} ({name})")
     world.stay_idle(1)

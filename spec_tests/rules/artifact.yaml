@@ -63,6 +63,8 @@
   text: >-
     The finalizer worker.gpustack.ai/model-artifact-protection holds a referenced artifact in Terminating until no
     ModelDeployment or Instance in the namespace names it. A ModelPrefetch does not hold it.
+  adds: >-
+    A consumer holds it even before a watch has shown that consumer to the worker.
 
 - id: AR-DIG-01
   doc: artifact#the-manifest-digest

@@ -21,6 +21,7 @@ import pytest
 from emulator import services
 from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
+from spec_tests.access import may_be_refused
 from spec_tests.assertions import assert_between
 from spec_tests.conditions import healthy, permitted, served, stalled
 from spec_tests.judging import WITH_ADDITION, go_on_without, judging
@@ -28,7 +29,7 @@ from spec_tests.observe import unverified_context
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World, Worlds
 from spec_tests.strict_dict import only
-from spec_tests.targets import EmulatorOnly
+from spec_tests.targets import EmulatorOnly, Inapplicable
 from spec_tests.targets.loopback import HOST
 from spec_tests.warming import PrefetchWorld
 
@@ -181,6 +182,23 @@ def test_unresolved_and_claim_artifacts_report_zeros_and_a_reason(world: World) 
     warming.expect(
         "the reason in its progress", lambda: progress(world, locked).get("reason", ""), ""
     )
+
+
+@pytest.mark.rule("VW-PRG-03")
+def test_an_image_artifact_reports_zeros_and_a_reason(worlds: Worlds) -> None:
+    """A client asks for the progress of a resolved image, which no plugin downloads. It must answer
+    zeros and a reason.
+    """
+    world = served(worlds(nodes=(), worker=True, kubernetes="1.35"), ROOT)
+    source = {"source": {"image": {"reference": f"registry.example/weights@sha256:{'0' * 64}"}}}
+    with may_be_refused() as admission:
+        artifact = world.unresolved("image", world.default_repository(), spec=source)
+    if admission.refused:
+        raise Inapplicable("the worker admits no image source, which needs Kubernetes 1.35")
+    healthy(world, artifact)
+    answer = progress(world, artifact)
+    assert figures(answer) == {}, "the progress of an image artifact"
+    assert answer.get("reason"), f"the progress of an image must have a reason, but is {answer}"
 
 
 @pytest.mark.rule("VW-AUT-01")
@@ -408,4 +426,26 @@ def test_a_live_reading_only_raises_the_bytes(worlds: Worlds, target: Any) -> No
     assert progress(world, artifact).get("downloadingBytes", 0) >= 750_011, (
         "downloadingBytes of a node with over 100,000 live bytes, and of another whose live "
         "reading is below its 650,011 stored bytes"
+    )
+
+
+@pytest.mark.rule("VW-PRG-02")
+def test_live_bytes_of_another_digest_are_not_counted(worlds: Worlds, target: Any) -> None:
+    """A node has stored 5,003 bytes of a model, but the plugin that its Pod leads to downloads only
+    another model, and has more of that. The first model's progress must keep the stored bytes.
+    """
+    if target.kind == "cluster":
+        raise EmulatorOnly("two Pods have to have one address")
+    world = served(worlds(worker=True), ROOT)
+    warming = PrefetchWorld(world)
+    artifact, other = warming.model("model", 500_009), warming.model("other", 700_001)
+    world.hub.faults.add(Stall(offset=200_003))
+    world.node.publish(world.node.call(other))
+    stalled(world)
+    wait_for_live_bytes(world, other, 100_000)
+    plugin = urlsplit(world.node.url)
+    add_downloading_nodes(world, artifact, 5003, plugin.hostname or "", [plugin.port or 443])
+    world.expect("downloading", lambda: progress(world, artifact).get("downloading"), 1)
+    assert progress(world, artifact).get("downloadingBytes") == 5003, (
+        "downloadingBytes of a node whose plugin has live bytes of another digest only"
     )
