@@ -106,6 +106,16 @@ def test_different_commits_from_api_and_git_are_an_outage(scope: ModelScopeWorld
 
 
 @pytest.mark.rule("AR-MS-01")
+def test_an_answer_that_is_no_commit_disagrees_with_git(scope: ModelScopeWorld) -> None:
+    """The API gives a branch's name in place of the commit that git has for it. The artifact must
+    be SourceUnavailable.
+    """
+    scope.hub.faults.add(wrong_commit("master"), at="info")
+    artifact = scope.unresolved("a", scope.repository(), revision="master")
+    fails_to_resolve(scope.world, artifact, "SourceUnavailable", "after the API named no commit")
+
+
+@pytest.mark.rule("AR-MS-01")
 def test_an_unknown_ref_is_not_the_default_branch(world: World) -> None:
     """The API answers an unknown branch with the default branch's commit. The check against git
     must notice that, and the artifact must be SourceUnavailable.

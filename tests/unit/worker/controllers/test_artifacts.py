@@ -76,6 +76,14 @@ def test_an_artifact_resolves_whatever_its_index_says_about_missing_shards(
     assert resolved.get("message", "").partition(",")[0] == message
 
 
+def test_an_empty_repository_is_an_empty_manifest(run: ArtifactHarness) -> None:
+    """The message blames the repository, and not the patterns."""
+    run.hub.entries = []
+    run.create(allowPatterns=["*.json"])
+    assert run.condition_summary == "False/EmptyManifest True/EmptyManifest"
+    assert "the repository holds no file" in run.body["status"]["conditions"][0]["message"]
+
+
 def test_an_unmatched_pattern_is_reported(run: ArtifactHarness) -> None:
     """The warning that a pattern matches no file survives revalidation, revocation and recovery."""
     run.create(allowPatterns=["*.json", "./model.bin"])
