@@ -79,6 +79,9 @@ def test_a_recreated_node_owns_its_store(world: World) -> None:
     named = {"metadata": {"name": "node-a"}}
     node = world.api.create({"apiVersion": "v1", "kind": "Node", **named})
     world.advance(0)
+    # A worker that writes the old UID would race the garbage collector forever, and never be idle.
+    faults = world.backend.cluster.faults
+    faults.add(Refuse(500), verb="write", resource="nodemodelstores", skip=50)
     spec = {"drivers": [{"name": contract.DRIVER, "nodeID": "node-a"}]}
     world.api.create({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", **named, "spec": spec})
 

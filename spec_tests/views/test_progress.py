@@ -23,7 +23,7 @@ from emulator.hubs.broken_bodies import Stall
 from spec_tests import contract
 from spec_tests.access import may_be_refused
 from spec_tests.assertions import assert_between
-from spec_tests.conditions import healthy, permitted, served, stalled
+from spec_tests.conditions import healthy, permitted, served, stalled, wait_for_resolution
 from spec_tests.judging import WITH_ADDITION, go_on_without, judging
 from spec_tests.observe import unverified_context
 from spec_tests.pods import Artifact
@@ -185,19 +185,22 @@ def test_unresolved_and_claim_artifacts_report_zeros_and_a_reason(world: World) 
 
 
 @pytest.mark.rule("VW-PRG-03")
-def test_an_image_artifact_reports_zeros_and_a_reason(worlds: Worlds) -> None:
-    """A client asks for the progress of a resolved image, which no plugin downloads. It must answer
+def test_an_image_artifact_reports_zeros_and_a_reason(worlds: Worlds, target: Any) -> None:
+    """A client asks for the progress of an image, which no plugin downloads. It must answer
     zeros and a reason.
     """
-    world = served(worlds(nodes=(), worker=True, kubernetes="1.35"), ROOT)
+    # A real cluster keeps its own version, so that the test also runs on one after 1.35.
+    version = {} if target.kind == "cluster" else {"kubernetes": "1.35"}
+    world = served(worlds(nodes=(), worker=True, **version), ROOT)
     source = {"source": {"image": {"reference": f"registry.example/weights@sha256:{'0' * 64}"}}}
     with may_be_refused() as admission:
         artifact = world.unresolved("image", world.default_repository(), spec=source)
     if admission.refused:
         raise Inapplicable("the worker admits no image source, which needs Kubernetes 1.35")
-    healthy(world, artifact)
+    wait_for_resolution(world, artifact)  # Whether an image resolves is no part of this rule.
     answer = progress(world, artifact)
     assert figures(answer) == {}, "the progress of an image artifact"
+    assert answer.get("sizeBytes", 0) == 0, "sizeBytes in the progress of an image artifact"
     assert answer.get("reason"), f"the progress of an image must have a reason, but is {answer}"
 
 

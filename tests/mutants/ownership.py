@@ -56,6 +56,17 @@ def ignores_a_recreated_node(patch: Patch) -> None:
     patch.setattr(NodeStores, "_write", written)
 
 
+@breaks("NS-RES-02")
+def keeps_a_recreated_nodes_old_uid(patch: Patch) -> None:
+    write = NodeStores._write
+    uids: dict[tuple[Any, str], str] = {}
+
+    def written(self: Any, name: str, node: Any, *given: Any) -> Any:
+        return write(self, name, replace(node, uid=uids.setdefault((self, name), node.uid)), *given)
+
+    patch.setattr(NodeStores, "_write", written)
+
+
 @breaks("NS-OWN-03")
 def keeps_stores_without_the_csi_driver(patch: Patch) -> None:
     patch.setattr(NodeStores, "_remove", do_nothing)
