@@ -196,7 +196,9 @@ class Throttle:
         if not (is_slow and self.window.streams == streams.FIRST_STREAMS):
             return
         running = [one for one in self._open if not one.wanted.open_request.aborted]
-        ahead = [one for one in reversed(running) if _is_slow_read_ahead(one, now)]
+        if _are_held_back(running, now):
+            return
+        ahead = [one for one in reversed(running) if not one.plan.leads(one.position)]
         for request in ahead[: max(len(running) - self.window.streams, 0)]:
             request.take_back()
 
@@ -231,17 +233,15 @@ class Throttle:
         self.limits[name] = limit
 
 
-def _is_slow_read_ahead(request: RunningRequest, now: float) -> bool:
-    """Return whether a request reads ahead, and mostly waits for its source, not for this node.
+def _are_held_back(requests: list[RunningRequest], now: float) -> bool:
+    """Return whether some requests mostly wait for this node, and not for their sources.
 
     Bytes that the bandwidth limit or the disk holds back have already filled the socket's buffers.
-    After an abort, the source would have to send them again.
+    After an abort, the source would have to send them again. The requests are judged together,
+    because a new one has so far waited only for its answer.
     """
-    held_seconds = request.held_up_seconds
-    if request.heard_at is None:  # It is waiting for this node right now.
-        held_seconds += now - request.held_since
-    is_held_back = held_seconds > (now - request.sent_at) / 2
-    return not (is_held_back or request.plan.leads(request.position))
+    held_seconds = sum(request.held_seconds(now) for request in requests)
+    return held_seconds > sum(now - request.sent_at for request in requests) / 2
 
 
 def _awaits_origin(request: RunningRequest) -> bool:

@@ -206,6 +206,18 @@ def test_slow_read_ahead_of_a_larger_window_does_not_keep_a_chain_waiting(engine
     assert [request for request in node.requests if not request.taken_back] == node.requests[:left]
 
 
+def test_a_new_request_is_kept_if_the_others_only_wait_for_the_node(engine):
+    """It had not been held back yet, so it was aborted and its bytes were sent twice."""
+    node = MeasuredNode(engine, has_peers=False)
+    streams = []
+    for _ in range(8):
+        streams.append(node.receive(12 * MIB))
+        for request in node.requests[:-1]:
+            request.heard_at, request.held_since = None, request.sent_at
+    assert (max(streams), streams[-1]) == (16, 8)
+    assert not any(request.taken_back for request in node.requests)
+
+
 @pytest.mark.parametrize(
     ("has_peers", "kib_each", "streams"), [(True, 100, 8), (True, 384, 64), (False, 100, 64)]
 )
