@@ -79,6 +79,8 @@ def find_bottleneck(state: ChainState, facts: ChainFacts) -> ChainState:
     state = replace(state, counts=(*state.counts[-2:], latest))
     periods = [_Speeds.between(*pair) for pair in pairwise(state.counts)]
     if state.probe_skips:
+        if _has_become_helper(state):
+            return replace(without_probe(state), steps=0, counts=(latest,))
         judged = _judge_probe(state, facts, *periods)
         if judged.sources != state.sources:
             return judged
@@ -102,6 +104,15 @@ def _has_new_count(state: ChainState, facts: ChainFacts) -> bool:
         return True
     last = state.counts[-1]
     return facts.now - last.at >= PERIOD_SECONDS / 2 and facts.received_bytes > last.own
+
+
+def _has_become_helper(state: ChainState) -> bool:
+    """Return whether the node has got a share while it tried other nodes, which spoils the probe.
+
+    What the origin sends for that share would pass for the merit of the tried nodes.
+    """
+    first, last = state.counts[0], state.counts[-1]
+    return first.share is None and last.share is not None and not state.probe.origin
 
 
 def _can_step_back(facts: ChainFacts, speed: float) -> bool:

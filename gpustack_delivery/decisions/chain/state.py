@@ -188,6 +188,7 @@ class ByteCounts:
     Args:
         has_helpers: whether the other node was a root with helpers at that time.
         read_ahead: the bytes that the other node has received and cannot pass on yet.
+        share: the share that this node was fetching from the origin at that time, or None.
     """
 
     at: float
@@ -195,14 +196,17 @@ class ByteCounts:
     theirs: int
     has_helpers: bool = False
     read_ahead: int = 0
+    share: int | None = None
 
     @classmethod
     def of(cls, facts: ChainFacts, other: Neighbour | None) -> ByteCounts:
         """Return the current byte counts of this node and of `other` (0 if that is None)."""
-        if other is None:
-            return cls(facts.now, facts.received_bytes, 0)
         own = facts.received_bytes
-        return cls(facts.now, own, other.held_bytes, other.has_helpers, other.read_ahead_bytes)
+        if other is None:
+            return cls(facts.now, own, 0, share=facts.share)
+        return cls(
+            facts.now, own, other.held_bytes, other.has_helpers, other.read_ahead_bytes, facts.share
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -341,6 +341,18 @@ def test_a_root_is_not_blamed_for_helpers_that_have_just_begun(probe_bytes, repl
     assert state.sources.origin == replaced
 
 
+@pytest.mark.parametrize(("share", "passed"), [(None, ["b"]), (0, [])])
+def test_a_share_that_begins_during_a_speed_probe_is_not_the_probes_gain(share, passed):
+    """A new helper passed over a healthy one, whose share the root then fetched alone."""
+    state = ChainState(0, sources=Sources("b"))
+    root = Neighbour("root", precedes=True, is_root=True)
+    for now, own in zip((0, 2, 4, 6), (0, 6, 12, 33), strict=True):
+        followed = Neighbour("b", precedes=True, held_bytes=3 * now, source="root")
+        seen = facts(followed, root, now=now, held_bytes=own, received_bytes=own)
+        state = find_bottleneck(state, replace(seen, share=share if now > 4 else None))
+    assert list(state.passed) == passed
+
+
 @pytest.mark.parametrize(("its_source", "stays"), [("own", True), ("", False)])
 def test_a_former_helper_that_is_ahead_does_not_displace_its_root(its_source, stays):
     """The node at the origin does not switch to a peer with more bytes that is downstream of it.
