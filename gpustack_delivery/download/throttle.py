@@ -196,9 +196,10 @@ class Throttle:
         if not (is_slow and self.window.streams == streams.FIRST_STREAMS):
             return
         running = [one for one in self._open if not one.wanted.open_request.aborted]
-        if _are_held_back(running, now):
+        slow = [one for one in running if not _is_held_back(one, now)]
+        if len(slow) <= len(running) / 2:  # Those are only too new to have been held back.
             return
-        ahead = [one for one in reversed(running) if not one.plan.leads(one.position)]
+        ahead = [one for one in reversed(slow) if not one.plan.leads(one.position)]
         for request in ahead[: max(len(running) - self.window.streams, 0)]:
             request.take_back()
 
@@ -233,15 +234,13 @@ class Throttle:
         self.limits[name] = limit
 
 
-def _are_held_back(requests: list[RunningRequest], now: float) -> bool:
-    """Return whether some requests mostly wait for this node, and not for their sources.
+def _is_held_back(request: RunningRequest, now: float) -> bool:
+    """Return whether a request has mostly waited for this node, and not for its source.
 
     Bytes that the bandwidth limit or the disk holds back have already filled the socket's buffers.
-    After an abort, the source would have to send them again. The requests are judged together,
-    because a new one has so far waited only for its answer.
+    After an abort, the source would have to send them again.
     """
-    held_seconds = sum(request.held_seconds(now) for request in requests)
-    return held_seconds > sum(now - request.sent_at for request in requests) / 2
+    return request.held_seconds(now) > (now - request.sent_at) / 2
 
 
 def _awaits_origin(request: RunningRequest) -> bool:
