@@ -79,12 +79,7 @@ def find_bottleneck(state: ChainState, facts: ChainFacts) -> ChainState:
     state = replace(state, counts=(*state.counts[-2:], latest))
     periods = [_Speeds.between(*pair) for pair in pairwise(state.counts)]
     if state.probe_skips:
-        if _has_become_helper(state):
-            return replace(without_probe(state), steps=0, counts=(latest,))
-        judged = _judge_probe(state, facts, *periods)
-        if judged.sources != state.sources:
-            return judged
-        return _count_loss(judged, periods)
+        return _end_probe(state, facts, periods)
     state = _count_loss(state, periods)
     if len(periods) < 2 or min(period.own for period in periods) <= 0:
         return state
@@ -106,13 +101,24 @@ def _has_new_count(state: ChainState, facts: ChainFacts) -> bool:
     return facts.now - last.at >= PERIOD_SECONDS / 2 and facts.received_bytes > last.own
 
 
-def _has_become_helper(state: ChainState) -> bool:
-    """Return whether the node has got a share while it tried other nodes, which spoils the probe.
+def _end_probe(state: ChainState, facts: ChainFacts, periods: Sequence[_Speeds]) -> ChainState:
+    if _is_spoiled(state, facts):
+        return replace(without_probe(state), steps=0, counts=state.counts[-1:])
+    judged = _judge_probe(state, facts, *periods)
+    if judged.sources != state.sources:
+        return judged
+    return _count_loss(judged, periods)
 
-    What the origin sends for that share would pass for the merit of the tried nodes.
+
+def _is_spoiled(state: ChainState, facts: ChainFacts) -> bool:
+    """Return whether a probe of other nodes proves nothing, because the node got a share meanwhile.
+
+    What the origin sends for that share would pass for the merit of the tried nodes. A node that
+    was falling behind has other evidence of a bottleneck, and must not lose time.
     """
-    first, last = state.counts[0], state.counts[-1]
-    return first.share is None and last.share is not None and not state.probe.origin
+    *earlier, last = (count.share for count in state.counts)
+    became_helper = last is not None and None in earlier
+    return became_helper and not (state.probe.origin or _falls_behind(state, facts))
 
 
 def _can_step_back(facts: ChainFacts, speed: float) -> bool:

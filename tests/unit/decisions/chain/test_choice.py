@@ -223,6 +223,14 @@ def test_sharing_continues_after_the_helpers_bypass_a_slow_node(place):
     assert fleet.run(slowed(fleet, [place], "down", 1 / 200)) <= 200 / 2
 
 
+def test_a_new_helper_that_falls_behind_still_bypasses_a_slow_uplink():
+    fleet = Fleet(114, 4, 4, origin_rate=100 * LINK, sharded=True)
+    for node in fleet.nodes:
+        node.from_origin = LINK / 30
+    assert fleet.run(slowed(fleet, [2], "up", 1 / 200)) <= 4 * 30 / 2
+    assert fleet.copies <= 1.1
+
+
 def test_sharing_goes_on_after_a_slow_start():
     """Nodes still split the origin download among themselves after a slow origin has recovered.
 
