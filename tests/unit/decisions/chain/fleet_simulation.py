@@ -31,7 +31,7 @@ from gpustack_delivery.decisions.chain.state import (
     Neighbour,
     Sources,
 )
-from gpustack_delivery.peers.steering import LOOKUP_SECONDS
+from gpustack_delivery.peers.steering import LONGEST_POLL_SECONDS, LOOKUP_SECONDS
 from gpustack_delivery.peers.tokens import CACHE_TTL_SECONDS
 from gpustack_delivery.peers.watchdog import RECHECK_SECONDS
 from tests.network.faults import Link, Way
@@ -293,7 +293,7 @@ class Fleet(Network):
         for share, name in [(None, followed)] if followed else helpers.items():
             source = self._by_name[name]
             wait_seconds = max(node.period_ends_at - self.now, 0) if followed else 0
-            if self._is_silent(node, source, wait_seconds):
+            if self._is_silent(node, source, min(wait_seconds, LONGEST_POLL_SECONDS)):
                 continue
             if not self._answers(node, source):
                 node.must_choose = True
