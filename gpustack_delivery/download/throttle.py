@@ -197,7 +197,7 @@ class Throttle:
             return
         running = [one for one in self._open if not one.wanted.open_request.aborted]
         slow = [one for one in running if not _is_held_back(one, now)]
-        if len(slow) <= len(running) / 2:  # Those are only too new to have been held back.
+        if len(slow) <= len(running) / 2:  # Those are probably too new to have been held back.
             return
         ahead = [one for one in reversed(slow) if not one.plan.leads(one.position)]
         for request in ahead[: max(len(running) - self.window.streams, 0)]:
