@@ -82,7 +82,7 @@ def _run_tests(parts: Sequence[Part]) -> int:
 
 def _gate(args: argparse.Namespace) -> int:
     parts = _chosen([_RECORDS, *GATE], args)
-    commit = clean_commit()
+    commit = clean_commit(with_docs=True)
     runner = _release_runner(parts)
     found = {part: _read_records() if part == _RECORDS else runner.run(part) for part in parts}
     _print_table(found)
@@ -92,7 +92,7 @@ def _gate(args: argparse.Namespace) -> int:
         say(f"The gate has NOT passed. To repeat what is left: make gate PARTS='{' '.join(left)}'")
         return 1
     subject = "The gate has" if set(parts) >= {_RECORDS, *GATE} else "These parts have"
-    if commit and commit == clean_commit():
+    if commit and commit == clean_commit(with_docs=True):
         say(f"{subject} passed at {commit}.")
     else:
         say(f"{subject} passed, but not for one commit: the files have changed.")
@@ -169,7 +169,7 @@ def _require_known(names: Sequence[str], known: Sequence[str]) -> None:
 
 def _release_runner(parts: Sequence[Part]) -> Runner:
     """Return a runner for long checks, and say now, not hours later, which of them cannot start."""
-    # `make setup` has put programs such as Helm beside the interpreter.
+    # `make setup` has put programs such as kubectl beside the interpreter.
     os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), str(BESIDE)])
     for part in parts:
         if note := lacking(part):

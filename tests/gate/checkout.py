@@ -6,13 +6,14 @@ import os
 import subprocess
 
 
-def clean_commit() -> str:
+def clean_commit(*, with_docs: bool = False) -> str:
     """Return the commit that is checked out, or "" if there is none or the files differ from it.
 
-    The folder docs/ may differ, because the periodic checks store their results there.
+    Unless `with_docs`, docs/ may differ, because the periodic checks store their results there.
     """
+    paths = () if with_docs else (":!docs",)
     try:
-        changes = _git("status", "--porcelain", "--untracked-files=normal", "--", ":!docs")
+        changes = _git("status", "--porcelain", "--untracked-files=normal", "--", *paths)
         commit = _git("rev-parse", "HEAD")
     except (OSError, subprocess.CalledProcessError):
         return ""

@@ -59,7 +59,11 @@ def lacking(part: Part) -> str:
 def _is_met(need: str) -> bool:
     if need in PROBES:
         return PROBES[need]()
-    return shutil.which(need) is not None
+    program = shutil.which(need)
+    if program and need == "docker":  # many machines have the client, and no engine
+        asked = subprocess.run([program, "info"], capture_output=True, check=False)  # noqa: S603 - fixed words
+        return asked.returncode == 0
+    return program is not None
 
 
 def output_folder(part: Part) -> Path:

@@ -20,7 +20,8 @@ from spec_tests.report.verdicts import TestResult as Result
 from spec_tests.report.verdicts import judge
 from spec_tests.report.writer import write
 from spec_tests.waiting import eventually
-from tests.gate.parts import GATE, KIND, PERIODIC, TEST
+from tests.gate.parts import GATE, KIND, PERIODIC, TEST, Part
+from tests.gate.runner import lacking
 from tests.repository.tree import ROOT
 
 pytestmark = pytest.mark.needs("git")
@@ -211,6 +212,21 @@ def test_a_result_is_stored_only_for_the_files_of_a_commit(checkout: Checkout) -
     assert (status, checkout.ran) == (2, [])
     assert "first commit all changes" in output
     assert "but not for one commit" in checkout.run("gate", "check")[1]
+
+
+def test_the_gate_names_no_commit_while_the_results_are_not_in_it(checkout: Checkout) -> None:
+    checkout.run("periodic")
+    assert "but not for one commit" in checkout.run("gate", "periodic")[1]
+
+
+def test_a_docker_without_its_engine_fails_no_piece(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    piece, client = Part("on-kind", needs=("docker",)), tmp_path / "docker"
+    assert lacking(piece) == "needs docker"
+    client.touch(0o755)
+    for status, expected in (1, "needs docker"), (0, ""):
+        client.write_text(f"#!/bin/sh\nexit {status}\n")
+        assert lacking(piece) == expected
 
 
 def test_a_hosted_runner_leaves_out_kind_and_the_benchmarks(checkout: Checkout) -> None:
