@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 
+from tests.cluster.releases import LATEST_VERSION
 from tests.gate import parts
 from tests.gate.parts import GATE, PERIODIC
 from tests.gate.runner import command_of
@@ -42,6 +43,12 @@ def test_the_gate_runs_all_that_ci_does():
     (more,) = re.findall(r'(?m)^make test THEN="(.*)"$', (ROOT / ".ci/run").read_text("utf-8"))
     commands = {f"make {target}" for target in (*parts.TEST, *more.split())}
     assert commands <= set(map(command_of, GATE))
+
+
+def test_the_previous_release_is_the_changelogs_newest_or_the_one_before():
+    """Otherwise the periodic results of an older release would count for ever."""
+    versions = re.findall(r"(?m)^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text("utf-8"))
+    assert LATEST_VERSION in versions[:2], "do the last step of docs/releasing.md"
 
 
 def test_the_tables_run_every_check_of_the_makefile():
