@@ -50,7 +50,7 @@ def ignores_a_recreated_node(patch: Patch) -> None:
 
     def written(self: Any, name: str, node: Any, *given: Any) -> Any:
         if uids.setdefault((self, name), node.uid) != node.uid:
-            return None
+            return ()
         return write(self, name, node, *given)
 
     patch.setattr(NodeStores, "_write", written)
