@@ -234,6 +234,8 @@ def test_doctor_guides_the_recovery_of_a_crd_that_is_being_deleted(
 ) -> None:
     name = f"modelartifacts.v1alpha1.{GROUP}"
     held = """'{"metadata":{"finalizers":["example.com/backup"]}}'"""
+    cluster.apply(named_pod("running", team, "model", "node-1", READ))
+    hashes(cluster, "running", team)
     operator.run(f"""
         kubectl patch {name} model -n {team} --type=merge -p {held}
         kubectl delete crd modelartifacts.{GROUP} --wait=false
@@ -245,6 +247,11 @@ def test_doctor_guides_the_recovery_of_a_crd_that_is_being_deleted(
     eventually(lambda: not any(" webhooks: " in one for one in operator.complaints()), "webhooks")
     resolved(cluster, team, "later", "demo/model")
     assert hashes(cluster, "waiting", team)
+
+    # The CRD took every artifact with it, also those of the Pods that other tests have left.
+    operator.told("PROBLEM Pods: .* would not survive an eviction.* there is no")
+    operator.run(f"kubectl delete pods -A --field-selector metadata.namespace!={NAMESPACE}")
+    operator.until_healthy()
 
 
 def test_doctor_guides_the_recovery_of_the_deleted_release_namespace(
