@@ -40,8 +40,10 @@ def claims_of(token: Token) -> Mapping[str, object]:
     payload = token.parts()[-1].reveal()
     if payload.count(".") == 2:
         payload = payload.split(".")[1]
+    # A JWT has the URL-safe alphabet and ECR the standard one, and no decoder is meant for both.
+    payload = payload.replace("-", "+").replace("_", "/")
     try:
-        claims = json.loads(base64.urlsafe_b64decode(f"{payload}=="))
+        claims = json.loads(base64.b64decode(f"{payload}=="))
     except (ValueError, RecursionError):
         return {}
     if not isinstance(claims, dict):
