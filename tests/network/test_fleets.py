@@ -98,8 +98,16 @@ def test_early_progress_causes_little_traffic_between_zones(ready, ready_zones, 
     assert found.slowest <= 0.55
 
 
-def test_a_resumed_download_does_not_wait_for_its_place_in_the_order():
-    fleet = CloudFleet(9, 65, zones=3, ready=1).build(1)
+@pytest.mark.parametrize(("nodes", "gigabytes", "ready"), [(8, 8, 1), (24, 16, 3)])
+@pytest.mark.parametrize("seed", range(8))
+def test_early_progress_forms_no_cycle_in_one_zone(nodes, gigabytes, ready, seed):
+    fleet = CloudFleet(nodes, gigabytes, ready=ready).build(seed)
+    assert outcome(fleet).slowest <= 0.55
+
+
+@pytest.mark.parametrize("zones", [0, 3])
+def test_a_resumed_download_does_not_wait_for_its_place_in_the_order(zones):
+    fleet = CloudFleet(9, 65, zones=zones, ready=1).build(1)
     resumed = [node for node in fleet.nodes if not node.done][4]
     resumed.offsets = tuple(size * 9 // 10 for size in fleet.sizes)
     resumed.held = sum(resumed.offsets)

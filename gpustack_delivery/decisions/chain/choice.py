@@ -272,13 +272,11 @@ def _leads_by_progress(other: Neighbour, facts: ChainFacts) -> bool:
 def _goes_by_order(state: ChainState, facts: ChainFacts) -> bool:
     """Return whether this node must pick whom to follow by the chain's order, ignoring progress.
 
-    That is so while it has no source, some nodes are ready, and the chain spans zones. While the
-    nodes gather, each gets a different amount from ready nodes. A chain that was sorted by those
-    amounts would go back and forth between the zones.
+    That is so while it has no source, and some nodes are ready. While the nodes gather, each gets a
+    different amount from ready nodes. A chain that was sorted by those amounts would go back and
+    forth between zones, and could form a cycle, because nodes that are level go by the order.
     """
-    if state.sources != Sources() or not facts.ready:
-        return False
-    return len(facts.in_zone(facts.others)) < len(facts.others)
+    return state.sources == Sources() and bool(facts.ready)
 
 
 def _displaces(other: Neighbour, facts: ChainFacts) -> bool:
