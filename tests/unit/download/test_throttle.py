@@ -133,15 +133,50 @@ def test_a_fast_peer_does_not_keep_streams_from_the_hub(engine):
     running.outcome()
 
 
-def test_a_peer_gets_four_streams_at_first_and_more_if_they_help(engine):
-    peer = ModestHub(engine, ONE_FILE)
-    peer.kind, peer.streams = ByteSource.PEER, 8
-
+def start_at_a_peer(engine, peer):
     def steer(transfer):
         transfer.use([peer], origin=False)
         transfer.wait()
 
-    running = engine.start(entry("f", ONE_FILE["f"]), steer=steer)
+    return engine.start(entry("f", ONE_FILE["f"]), steer=steer)
+
+
+def test_a_peer_that_responds_late_gets_no_longer_requests(engine):
+    peer = MemorySource(engine.clock, ONE_FILE, bytes_per_second=SPEED)
+    peer.answer_seconds = 0.4
+    running = start_at_a_peer(engine, peer)
+    engine.clock.advance(5)
+    assert len(peer.asked) > 8
+    assert max(wanted.end - wanted.start for wanted in peer.asked) <= SPEED
+    running.cancellation.cancel()
+    running.outcome()
+
+
+def test_only_a_peers_first_streams_read_on_while_a_range_is_late(engine):
+    peer = MemorySource(engine.clock, ONE_FILE, streams=8, bytes_per_second=SPEED)
+    running = start_at_a_peer(engine, peer)
+    engine.clock.advance(5)
+    assert len(peer.open_now) == 8
+    late = peer.asked[-1].end
+    open_range = peer.open
+
+    def open_one_slowly(wanted):
+        body = open_range(wanted)
+        if wanted.start == late:
+            body.stream.pause(8)
+        return body
+
+    peer.open = open_one_slowly
+    engine.clock.advance(3)
+    assert len(peer.open_now) == 4
+    running.cancellation.cancel()
+    running.outcome()
+
+
+def test_a_peer_gets_four_streams_at_first_and_more_if_they_help(engine):
+    peer = ModestHub(engine, ONE_FILE)
+    peer.kind, peer.streams = ByteSource.PEER, 8
+    running = start_at_a_peer(engine, peer)
     engine.clock.advance(0.4)  # less than a period, so nothing has been measured yet
     assert peer.most_open == 4
     engine.clock.advance(10)
