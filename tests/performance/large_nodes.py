@@ -98,7 +98,7 @@ def from_a_bucket(bench: Bench) -> list[MeasuredRow]:
 
 
 def along_a_chain(bench: Bench) -> list[MeasuredRow]:
-    """Time a download through a chain of three peers, with large-node values and eight streams."""
+    """Time a download through a chain of three peers, with large-node values and without any."""
     rate = MIB * 3 // 8
 
     def seconds(build: Build) -> float:
@@ -107,13 +107,14 @@ def along_a_chain(bench: Bench) -> list[MeasuredRow]:
             nodes.start(hub_rate=rate, peer_rate=rate)
             return deliver(nodes.testbed.plugins, model)
 
+    without_chart = "eight streams, four at a peer"
     sides = {
         OURS: partial(seconds, bench.build.with_values(_VALUES)),
-        _EIGHT: partial(seconds, bench.build.with_streams(SETTINGS_STREAMS)),
+        without_chart: partial(seconds, Build(bench.build.checkout, SETTINGS_STREAMS, {})),
     }
     runs = replace(bench, rounds=1).compare("large nodes, line", sides)
     name = f"{_SHARDS.name} on 3 nodes, {rate >> 10} KiB/s a connection"
-    return [Row(name, "s", _EIGHT, at_most=0.33).compare(*runs.values())]
+    return [Row(name, "s", without_chart, at_most=0.33, tracked=True).compare(*runs.values())]
 
 
 def one_file(bench: Bench) -> list[MeasuredRow]:
@@ -128,7 +129,7 @@ def one_file(bench: Bench) -> list[MeasuredRow]:
         root, downstream = sorted(
             pool.map(lambda one: deliver([one], model), nodes.testbed.plugins)
         )
-    name = f"{_ONE_FILE.name} with eight streams, a follower at 2 MiB/s a connection"
+    name = f"{_ONE_FILE.name} with eight streams, a downstream peer at 2 MiB/s a connection"
     return [Row(name, "s", "its peer at 8 x 1 MiB/s", at_most=1.3).compare([downstream], [root])]
 
 
