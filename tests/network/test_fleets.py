@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from statistics import fmean
 
 import pytest
 
@@ -105,13 +106,29 @@ def test_early_progress_forms_no_cycle_in_one_zone(nodes, gigabytes, ready, seed
     assert outcome(fleet).slowest <= 0.55
 
 
+def seconds_to_finish_resumed(fleet, places):
+    """Give the downloading nodes at `places` nine tenths of the model, and run until they end."""
+    downloading = [node for node in fleet.nodes if not node.done]
+    resumed = [downloading[place] for place in places]
+    for node in resumed:
+        node.offsets = tuple(size * 9 // 10 for size in fleet.sizes)
+        node.held = node.resumed_bytes = sum(node.offsets)
+    return fleet.run(resumed)
+
+
 @pytest.mark.parametrize("zones", [0, 3])
 def test_a_resumed_download_does_not_wait_for_its_place_in_the_order(zones):
     fleet = CloudFleet(9, 65, zones=zones, ready=1).build(1)
-    resumed = [node for node in fleet.nodes if not node.done][4]
-    resumed.offsets = tuple(size * 9 // 10 for size in fleet.sizes)
-    resumed.held = sum(resumed.offsets)
-    assert fleet.run([resumed]) <= 15
+    assert seconds_to_finish_resumed(fleet, [4]) <= 15
+
+
+@pytest.mark.parametrize("zones", [0, 3])
+def test_two_resumed_downloads_usually_finish_long_before_the_new_ones(zones):
+    seconds = []
+    for seed in range(12):
+        fleet = CloudFleet(8, 65, zones=zones, ready=1).build(seed)
+        seconds.append(seconds_to_finish_resumed(fleet, fleet.random.sample(range(7), 2)))
+    assert fmean(seconds) <= 24  # the new downloads take 36 seconds
 
 
 @pytest.mark.parametrize("odd_nodes", [1, 12, 23])

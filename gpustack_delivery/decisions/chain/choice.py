@@ -275,8 +275,10 @@ def _goes_by_order(state: ChainState, facts: ChainFacts) -> bool:
     That is so while it has no source, and some nodes are ready. While the nodes gather, each gets a
     different amount from ready nodes. A chain that was sorted by those amounts would go back and
     forth between zones, and could form a cycle, because nodes that are level go by the order.
+    A node that resumes a download has a real lead, and must not wait behind new nodes.
     """
-    return state.sources == Sources() and bool(facts.ready)
+    is_resumed = is_behind(facts.received_bytes, facts.held_bytes, facts.size_bytes)
+    return state.sources == Sources() and bool(facts.ready) and not is_resumed
 
 
 def _displaces(other: Neighbour, facts: ChainFacts) -> bool:

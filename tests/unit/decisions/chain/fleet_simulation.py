@@ -362,7 +362,7 @@ class Fleet(Network):
             now=self.now,
             size_bytes=self.size,
             held_bytes=node.held,
-            received_bytes=node.held,
+            received_bytes=node.held - node.resumed_bytes,
             has_origin=True,
             others=node.others,
             ready=[name for name in node.ready if node.skipped.get(name, 0) <= self.now],

@@ -40,6 +40,7 @@ class Node:
     knows_zones: bool = True  # False stands for an older plugin
     status_delay: float = 1
     held: int = 0
+    resumed_bytes: int = 0  # the part of `held` that an earlier attempt left
     offsets: tuple[int, ...] = ()
     origin_sent: float = 0
     extra_origin_bytes: float = (
