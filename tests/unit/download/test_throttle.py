@@ -141,22 +141,25 @@ def start_at_a_peer(engine, peer):
     return engine.start(entry("f", ONE_FILE["f"]), steer=steer)
 
 
-def test_a_peer_that_responds_late_gets_no_longer_requests(engine):
+@pytest.mark.parametrize(("first_seconds", "is_far"), [(0.01, False), (0.4, True)])
+def test_only_a_peer_that_always_responds_late_gets_long_requests(engine, first_seconds, is_far):
     peer = MemorySource(engine.clock, ONE_FILE, bytes_per_second=SPEED)
-    peer.answer_seconds = 0.4
+    peer.answer_seconds = first_seconds
     running = start_at_a_peer(engine, peer)
+    engine.clock.advance(1)
+    peer.answer_seconds = 0.4
     engine.clock.advance(5)
-    assert len(peer.asked) > 8
-    assert max(wanted.end - wanted.start for wanted in peer.asked) <= SPEED
+    assert (max(wanted.end - wanted.start for wanted in peer.asked) > SPEED) is is_far
     running.cancellation.cancel()
     running.outcome()
 
 
-def test_only_a_peers_first_streams_read_on_while_a_range_is_late(engine):
-    peer = MemorySource(engine.clock, ONE_FILE, streams=8, bytes_per_second=SPEED)
+@pytest.mark.parametrize("streams", [8, 16])
+def test_half_of_a_peers_streams_read_on_while_a_range_is_late(engine, streams):
+    peer = MemorySource(engine.clock, ONE_FILE, streams=streams, bytes_per_second=SPEED)
     running = start_at_a_peer(engine, peer)
     engine.clock.advance(5)
-    assert len(peer.open_now) == 8
+    assert len(peer.open_now) == streams
     late = peer.asked[-1].end
     open_range = peer.open
 
@@ -167,8 +170,8 @@ def test_only_a_peers_first_streams_read_on_while_a_range_is_late(engine):
         return body
 
     peer.open = open_one_slowly
-    engine.clock.advance(3)
-    assert len(peer.open_now) == 4
+    engine.clock.advance(2)
+    assert len(peer.open_now) == streams // 2
     running.cancellation.cancel()
     running.outcome()
 
