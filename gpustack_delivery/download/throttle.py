@@ -52,23 +52,24 @@ class _Meter:
     first_each: int
     streams_each: int
     window: streams.Window
+    steady: streams.SteadySpeed = field(default_factory=streams.SteadySpeed)
     began: float = inf
     servers: set[str] = field(default_factory=set)
     size_bytes: int = 0
     open_seconds: float = 0.0
 
-    def rate(self, now: float) -> float:
-        """Return the bytes per second of the current period, or the recent average if higher."""
-        return max(
-            self.window.rate, self.size_bytes / max(now - self.began, streams.PERIOD_SECONDS)
-        )
-
-    def end_period(self, now: float, ceiling: int, *, has_leftovers: bool, has_peers: bool) -> None:
+    def end_period(
+        self, now: float, ceiling: int, piece_bytes: int, *, has_leftovers: bool, has_peers: bool
+    ) -> None:
         """Move the window, unless the period is too short or has no bytes, and must go on."""
         if self.size_bytes and now - self.began >= streams.PERIOD_SECONDS / 2:
             period = streams.Period(
                 now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
             )
+            self.steady = self.steady.after(period, piece_bytes)
+            if has_peers:
+                in_chain = streams.most_in_chain(self.window, period, self.steady, piece_bytes)
+                ceiling = min(ceiling, in_chain)
             first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
             self.window = self.window.after(period, ceiling, first)
             self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
@@ -136,11 +137,12 @@ class Throttle:
         windows = []
         for kind, meter in self._meters.items():
             is_in_use = kind in busy or meter.size_bytes
-            useful = ceiling
-            if self._has_peers:
-                useful = min(ceiling, streams.most_in_chain(meter.rate(now), self.piece_bytes))
             meter.end_period(
-                now, useful, has_leftovers=self._has_leftovers, has_peers=self._has_peers
+                now,
+                ceiling,
+                self.piece_bytes,
+                has_leftovers=self._has_leftovers,
+                has_peers=self._has_peers,
             )
             if is_in_use:
                 windows.append(meter.window)

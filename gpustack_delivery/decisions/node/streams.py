@@ -7,7 +7,8 @@ The configured concurrency is a ceiling. Below it, a node uses what has been sho
   Once the link, the disk or the CPU is full, more streams only divide the rate, and it stays.
   If the first streams were enough, the node returns to them for a while. Among peers, it also
   returns to them if its streams crowd each other on a slow link, to check that it needs more.
-- `most_in_chain`: among peers, no more streams than each deliver a piece in ten seconds.
+- `most_in_chain`: among peers, no more streams than each deliver a piece in ten seconds. If they
+  have always been slower than that, no more than keep most of their speed.
 - `ServerLimit`: no more requests at a server than it was serving when it refused or ignored one.
 - `memory_bytes`: memory for a second of the rate, beyond what a modest node needs.
 
@@ -44,6 +45,9 @@ Even the shortest request then takes over a second, so much is read ahead and is
 """
 _PIECE_SECONDS: Final = 10.0
 """Peers wait this long for the next piece. With less, a slow source would get too few streams."""
+_STEADY_SECONDS: Final = 5.0
+_STEADY_PART: Final = 0.8
+"""With less, nodes that join a full link one by one would each make it much slower."""
 _KEPT: Final = 0.75
 """The part of the window that outlasts one bad period, such as a pause of the disk."""
 _RATE_SECONDS: Final = 2.0
@@ -127,14 +131,46 @@ class Window:
         return Window(max(first, min(streams, ceiling)), best_speed, average, in_vain)
 
 
-def most_in_chain(rate: float, piece_bytes: int) -> int:
-    """Return the most streams for a node that downloads with peers, at a rate in bytes per second.
+@dataclass(frozen=True, slots=True)
+class SteadySpeed:
+    """The mean speed of a stream, over enough periods that no burst or lucky request decides it.
+
+    Args:
+        highest: the highest such speed so far in bytes per second, or 0 before the first.
+        periods: the periods that will make up the next one.
+    """
+
+    highest: float = 0.0
+    periods: tuple[Period, ...] = ()
+
+    def after(self, period: Period, piece_bytes: int) -> SteadySpeed:
+        """Add a period. A measurement ends after five seconds, or a piece for each stream."""
+        periods = (*self.periods, period)
+        seconds = sum(one.seconds for one in periods)
+        open_seconds = max(sum(one.open_seconds for one in periods), _SHORTEST_SECONDS)
+        speed = sum(one.size_bytes for one in periods) / open_seconds
+        if seconds < _STEADY_SECONDS and speed * seconds < piece_bytes:
+            return SteadySpeed(self.highest, periods)
+        return SteadySpeed(max(self.highest, speed))
+
+
+def most_in_chain(window: Window, period: Period, steady: SteadySpeed, piece_bytes: int) -> int:
+    """Return the most streams for a node that downloads with peers.
 
     Nodes that share a full link to the origin each gain from more streams, at the others' cost. No
     node can tell that from a limit on each connection, so all would go on to the ceiling. The link
     then carries bytes that are read ahead, the chain stands still, and more nodes join the race.
+
+    If streams have never been fast, however, fewer of them would deliver a piece no sooner. They
+    may then double for as long as they keep most of their speed.
     """
-    return int(rate * _PIECE_SECONDS / piece_bytes)
+    least_speed = piece_bytes / _PIECE_SECONDS
+    if 0 < _STEADY_PART * steady.highest < least_speed:
+        least_speed = _STEADY_PART * steady.highest
+        if period.size_bytes >= least_speed * period.open_seconds:
+            return 2 * window.streams
+    rate = max(window.rate, period.size_bytes / max(period.seconds, PERIOD_SECONDS))
+    return int(rate / least_speed)
 
 
 @dataclass(frozen=True, slots=True)

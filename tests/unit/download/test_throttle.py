@@ -262,9 +262,20 @@ def test_a_new_request_is_kept_if_the_others_only_wait_for_the_node(engine):
 def test_a_node_with_peers_does_not_race_them_for_a_full_link(engine, has_peers, kib_each, streams):
     """Each further stream takes as much from the other nodes as the ones before it."""
     node = MeasuredNode(engine, has_peers=has_peers)
-    for _ in range(8):
+    node.receive(8 * 5 * MIB)  # before the others filled the link
+    for _ in range(40):
         node.receive(node.throttle.window.streams * kib_each * 1024)
     assert node.throttle.window.streams == streams
+
+
+@pytest.mark.parametrize("kib_each", [50, 100, 192])
+def test_a_node_with_peers_gets_all_streams_if_each_was_always_slow(engine, kib_each):
+    """At such a source, four nodes took three times as long as one node alone."""
+    node = MeasuredNode(engine, has_peers=True)
+    node.receive(8 * kib_each * 1024 * 1.5)  # new connections begin with a burst
+    for _ in range(16):
+        node.receive(node.throttle.window.streams * kib_each * 1024)
+    assert node.throttle.window.streams == 64
 
 
 def test_a_bandwidth_limit_does_not_make_a_source_send_bytes_twice(engine, monkeypatch):
