@@ -47,6 +47,8 @@ class _Meter:
     Args:
         first_each: the streams that one server gets at first.
         streams_each: the part of the window that falls to one server.
+        has_waits: whether the period has a request that is slow for another reason than its
+            connection: a small file waits for the response, and a peer for its own download.
     """
 
     first_each: int
@@ -57,6 +59,7 @@ class _Meter:
     servers: set[str] = field(default_factory=set)
     size_bytes: int = 0
     open_seconds: float = 0.0
+    has_waits: bool = False
 
     def end_period(
         self, now: float, ceiling: int, piece_bytes: int, *, has_leftovers: bool, has_peers: bool
@@ -66,7 +69,8 @@ class _Meter:
             period = streams.Period(
                 now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
             )
-            self.steady = self.steady.after(period, piece_bytes)
+            if not self.has_waits:
+                self.steady = self.steady.after(period, piece_bytes)
             if has_peers:
                 in_chain = streams.most_in_chain(self.window, period, self.steady, piece_bytes)
                 ceiling = min(ceiling, in_chain)
@@ -77,6 +81,7 @@ class _Meter:
             self.servers.clear()
             self.size_bytes = 0
             self.open_seconds = 0.0
+            self.has_waits = False
 
 
 def _new_meters() -> dict[ByteSource, _Meter]:
@@ -168,6 +173,8 @@ class Throttle:
         meter.servers.add(name)
         meter.size_bytes += read_bytes - state.counted_bytes
         meter.open_seconds += now - state.counted_at
+        is_small = request.plan.entry.size_bytes < self.piece_bytes
+        meter.has_waits |= is_small or request.stats.source.kind is ByteSource.PEER
         state.counted_bytes = read_bytes
         state.counted_at = now
         if request.answered:

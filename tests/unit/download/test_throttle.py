@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -201,11 +202,11 @@ def test_a_peer_whose_link_is_full_returns_to_four_streams():
 class MeasuredNode:
     """A throttle whose window is kept full of requests that never end, as on a very slow link."""
 
-    def __init__(self, engine: EngineHarness, *, has_peers: bool) -> None:
+    def __init__(self, engine: EngineHarness, *, has_peers: bool, file_bytes: int = GIB) -> None:
         self.throttle = Throttle(PIECE_BYTES)
         self.requests: list[RunningRequest] = []
         self._hub = SourceStats(ModestHub(engine, {}))
-        self._plan = FilePlan(entry("f", pattern(PIECE)), 0)
+        self._plan = FilePlan(replace(entry("f", b""), size_bytes=file_bytes), 0)
         self._now = 0.0
         if has_peers:
             self.throttle.end(self._begin(SourceStats(MemorySource(engine.clock, {}))), None, 0.0)
@@ -269,13 +270,16 @@ def test_a_node_with_peers_does_not_race_them_for_a_full_link(engine, has_peers,
 
 
 @pytest.mark.parametrize("kib_each", [50, 100, 192])
-def test_a_node_with_peers_gets_all_streams_if_each_was_always_slow(engine, kib_each):
+@pytest.mark.parametrize(("file_bytes", "streams"), [(GIB, 64), (MIB, 8)])
+def test_a_node_with_peers_gets_all_streams_if_large_files_were_always_slow(
+    engine, kib_each, file_bytes, streams
+):
     """At such a source, four nodes took three times as long as one node alone."""
-    node = MeasuredNode(engine, has_peers=True)
+    node = MeasuredNode(engine, has_peers=True, file_bytes=file_bytes)
     node.receive(8 * kib_each * 1024 * 1.5)  # new connections begin with a burst
     for _ in range(16):
         node.receive(node.throttle.window.streams * kib_each * 1024)
-    assert node.throttle.window.streams == 64
+    assert node.throttle.window.streams == streams
 
 
 def test_a_bandwidth_limit_does_not_make_a_source_send_bytes_twice(engine, monkeypatch):
