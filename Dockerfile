@@ -25,7 +25,7 @@ RUN /opt/pip/bin/pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel
 # No package is added to the base: mounts are system calls, hashes are libcrypto's, and the CA certificates, `sleep` and
 # glibc that this needs are all there.
 FROM ${PYTHON}
-LABEL org.opencontainers.image.version=0.5.0
+LABEL org.opencontainers.image.version=0.6.0
 # The base has no bytecode and a Pod's root is read-only, so each start would compile the standard library again.
 RUN python -m compileall -q -x '/(site-packages|test|idlelib|tkinter|turtledemo|lib2to3|ensurepip)/' \
     "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
