@@ -75,7 +75,8 @@ class _Meter:
                 in_chain = streams.most_in_chain(self.window, period, self.steady, piece_bytes)
                 ceiling = min(ceiling, in_chain)
             first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
-            self.window = self.window.after(period, ceiling, first)
+            is_slow = self.steady.is_slow(piece_bytes)
+            self.window = self.window.after(period, ceiling, first, is_slow=is_slow)
             self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
             self.began = now
             self.servers.clear()

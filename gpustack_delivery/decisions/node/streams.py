@@ -8,7 +8,7 @@ The configured concurrency is a ceiling. Below it, a node uses what has been sho
   If the first streams were enough, the node returns to them for a while. Among peers, it also
   returns to them if its streams crowd each other on a slow link, to check that it needs more.
 - `most_in_chain`: among peers, no more streams than each deliver a piece in ten seconds. If they
-  have always been slower than that, no more than keep most of their speed.
+  have never been much faster than that, no more than keep most of their speed.
 - `ServerLimit`: no more requests at a server than it was serving when it refused or ignored one.
 - `memory_bytes`: memory for a second of the rate, beyond what a modest node needs.
 
@@ -97,7 +97,9 @@ class Window:
     in_vain: int = 0
     rest_seconds: float = 0.0
 
-    def after(self, period: Period, ceiling: int, first: int = FIRST_STREAMS) -> Window:
+    def after(
+        self, period: Period, ceiling: int, first: int = FIRST_STREAMS, *, is_slow: bool = False
+    ) -> Window:
         """Return the window for the next period, which has at least the `first` streams.
 
         The best speed is measured anew whenever the window is at its smallest. A window that has
@@ -105,10 +107,14 @@ class Window:
 
         A best speed that was measured while something else used the link is too low. Every later
         rate then seems to be the merit of more streams, and only a new measurement can correct it.
+
+        Args:
+            is_slow: whether the streams have never been fast. Such a source may send once a
+                second, and the time between its bursts must not be taken for crowding.
         """
         rate = period.size_bytes / period.seconds
         average = self.rate + (rate - self.rate) * min(1.0, period.seconds / _RATE_SECONDS)
-        speed = period.size_bytes / max(period.open_seconds, _SHORTEST_SECONDS)
+        speed = _speed((period,))
         best_speed = max(self.best_speed, speed)
         # A larger window is still shrinking, and its best speed may be out of date.
         adds_nothing = max(rate / best_speed, self.streams / 2) < _GAIN * first
@@ -123,7 +129,7 @@ class Window:
                 return Window(first, speed, average, 0, self.rest_seconds - period.seconds)
             if period.has_leftovers or speed > _RISING * self.best_speed:
                 return Window(first, speed, average)
-        elif adds_nothing or (is_crowded and period.has_peers):
+        elif adds_nothing or (is_crowded and period.has_peers and not is_slow):
             in_vain = self.in_vain + 1
         if in_vain >= _PERIODS_IN_VAIN:
             return Window(first, speed, average, 0, _REST_SECONDS if adds_nothing else 0.0)
@@ -133,7 +139,7 @@ class Window:
 
 @dataclass(frozen=True, slots=True)
 class SteadySpeed:
-    """The mean speed of a stream, over enough periods that no burst or lucky request decides it.
+    """The mean speed of a stream, over enough periods to even out bursts and lucky requests.
 
     Args:
         highest: the highest such speed so far in bytes per second, or 0 before the first.
@@ -147,11 +153,21 @@ class SteadySpeed:
         """Add a period. A measurement ends after five seconds, or a piece for each stream."""
         periods = (*self.periods, period)
         seconds = sum(one.seconds for one in periods)
-        open_seconds = max(sum(one.open_seconds for one in periods), _SHORTEST_SECONDS)
-        speed = sum(one.size_bytes for one in periods) / open_seconds
-        if seconds < _STEADY_SECONDS and speed * seconds < piece_bytes:
-            return SteadySpeed(self.highest, periods)
-        return SteadySpeed(max(self.highest, speed))
+        if _speed(periods) * seconds < piece_bytes:
+            if seconds < _STEADY_SECONDS:
+                return SteadySpeed(self.highest, periods)
+            periods = periods[1:] or periods  # New connections often begin with a burst.
+        return SteadySpeed(max(self.highest, _speed(periods)))
+
+    def is_slow(self, piece_bytes: int) -> bool:
+        """Return whether a stream has never been much faster than a piece in ten seconds."""
+        return 0 < _STEADY_PART * self.highest < piece_bytes / _PIECE_SECONDS
+
+
+def _speed(periods: tuple[Period, ...]) -> float:
+    """Return the mean bytes per second of one stream."""
+    open_seconds = sum(one.open_seconds for one in periods)
+    return sum(one.size_bytes for one in periods) / max(open_seconds, _SHORTEST_SECONDS)
 
 
 def most_in_chain(window: Window, period: Period, steady: SteadySpeed, piece_bytes: int) -> int:
@@ -165,7 +181,7 @@ def most_in_chain(window: Window, period: Period, steady: SteadySpeed, piece_byt
     may then double for as long as they keep most of their speed.
     """
     least_speed = piece_bytes / _PIECE_SECONDS
-    if 0 < _STEADY_PART * steady.highest < least_speed:
+    if steady.is_slow(piece_bytes):
         least_speed = _STEADY_PART * steady.highest
         if period.size_bytes >= least_speed * period.open_seconds:
             return 2 * window.streams

@@ -205,7 +205,7 @@ class MeasuredNode:
     def __init__(self, engine: EngineHarness, *, has_peers: bool, file_bytes: int = GIB) -> None:
         self.throttle = Throttle(PIECE_BYTES)
         self.requests: list[RunningRequest] = []
-        self._hub = SourceStats(ModestHub(engine, {}))
+        self.hub = SourceStats(ModestHub(engine, {}))
         self._plan = FilePlan(replace(entry("f", b""), size_bytes=file_bytes), 0)
         self._now = 0.0
         if has_peers:
@@ -214,7 +214,7 @@ class MeasuredNode:
     def receive(self, rate: float) -> int:
         """Receive bytes from the hub for one period, and return the streams of the next."""
         while len(self.requests) < self.throttle.window.streams:
-            self.requests.append(self._begin(self._hub))
+            self.requests.append(self._begin(self.hub))
         for request in self.requests:
             request.read_bytes += int(rate / 2 / len(self.requests))
         self._now += 0.5
@@ -276,10 +276,26 @@ def test_a_node_with_peers_gets_all_streams_if_large_files_were_always_slow(
 ):
     """At such a source, four nodes took three times as long as one node alone."""
     node = MeasuredNode(engine, has_peers=True, file_bytes=file_bytes)
-    node.receive(8 * kib_each * 1024 * 1.5)  # new connections begin with a burst
+    node.receive(8 * (kib_each + 512) * 1024)  # new connections begin with a burst
     for _ in range(16):
         node.receive(node.throttle.window.streams * kib_each * 1024)
     assert node.throttle.window.streams == streams
+
+
+def test_a_peer_that_is_always_slow_gets_no_more_streams(engine):
+    """It is probably waiting for its own download."""
+    node = MeasuredNode(engine, has_peers=True)
+    node.hub.source.kind = ByteSource.PEER
+    assert {node.receive(node.throttle.window.streams * 100 * 1024) for _ in range(20)} == {8}
+
+
+def test_a_slow_source_that_sends_in_bursts_does_not_seem_crowded(engine):
+    """At nginx's `limit_rate`, a node with peers kept aborting all but eight of its requests."""
+    node = MeasuredNode(engine, has_peers=True)
+    for kib_each in [100] * 16 + [170] + [100] * 20:
+        node.receive(node.throttle.window.streams * kib_each * 1024)
+    assert node.throttle.window.streams == 64
+    assert not any(request.taken_back for request in node.requests)
 
 
 def test_a_bandwidth_limit_does_not_make_a_source_send_bytes_twice(engine, monkeypatch):
