@@ -47,42 +47,35 @@ class _Meter:
     Args:
         first_each: the streams that one server gets at first.
         streams_each: the part of the window that falls to one server.
-        has_waits: whether the period has a request that is slow for another reason than its
-            connection: a small file waits for the response, and a peer for its own download.
     """
 
     first_each: int
     streams_each: int
     window: streams.Window
-    steady: streams.SteadySpeed = field(default_factory=streams.SteadySpeed)
     began: float = inf
     servers: set[str] = field(default_factory=set)
     size_bytes: int = 0
     open_seconds: float = 0.0
-    has_waits: bool = False
 
-    def end_period(
-        self, now: float, ceiling: int, piece_bytes: int, *, has_leftovers: bool, has_peers: bool
-    ) -> None:
+    def rate(self, now: float) -> float:
+        """Return the bytes per second of the current period, or the recent average if higher."""
+        return max(
+            self.window.rate, self.size_bytes / max(now - self.began, streams.PERIOD_SECONDS)
+        )
+
+    def end_period(self, now: float, ceiling: int, *, has_leftovers: bool, has_peers: bool) -> None:
         """Move the window, unless the period is too short or has no bytes, and must go on."""
         if self.size_bytes and now - self.began >= streams.PERIOD_SECONDS / 2:
             period = streams.Period(
                 now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
             )
-            if not self.has_waits:
-                self.steady = self.steady.after(period, piece_bytes)
-            if has_peers:
-                in_chain = streams.most_in_chain(self.window, period, self.steady, piece_bytes)
-                ceiling = min(ceiling, in_chain)
             first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
-            is_slow = self.steady.is_slow(piece_bytes)
-            self.window = self.window.after(period, ceiling, first, is_slow=is_slow)
+            self.window = self.window.after(period, ceiling, first)
             self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
             self.began = now
             self.servers.clear()
             self.size_bytes = 0
             self.open_seconds = 0.0
-            self.has_waits = False
 
 
 def _new_meters() -> dict[ByteSource, _Meter]:
@@ -143,12 +136,11 @@ class Throttle:
         windows = []
         for kind, meter in self._meters.items():
             is_in_use = kind in busy or meter.size_bytes
+            useful = ceiling
+            if self._has_peers:
+                useful = min(ceiling, streams.most_in_chain(meter.rate(now), self.piece_bytes))
             meter.end_period(
-                now,
-                ceiling,
-                self.piece_bytes,
-                has_leftovers=self._has_leftovers,
-                has_peers=self._has_peers,
+                now, useful, has_leftovers=self._has_leftovers, has_peers=self._has_peers
             )
             if is_in_use:
                 windows.append(meter.window)
@@ -174,8 +166,6 @@ class Throttle:
         meter.servers.add(name)
         meter.size_bytes += read_bytes - state.counted_bytes
         meter.open_seconds += now - state.counted_at
-        is_small = request.plan.entry.size_bytes < self.piece_bytes
-        meter.has_waits |= is_small or request.stats.source.kind is ByteSource.PEER
         state.counted_bytes = read_bytes
         state.counted_at = now
         if request.answered:

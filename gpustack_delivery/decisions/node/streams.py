@@ -7,8 +7,7 @@ The configured concurrency is a ceiling. Below it, a node uses what has been sho
   Once the link, the disk or the CPU is full, more streams only divide the rate, and it stays.
   If the first streams were enough, the node returns to them for a while. Among peers, it also
   returns to them if its streams crowd each other on a slow link, to check that it needs more.
-- `most_in_chain`: among peers, no more streams than each deliver a piece in ten seconds. If they
-  have never been much faster than that, no more than keep most of their speed.
+- `most_in_chain`: among peers, no more streams than each deliver a piece in ten seconds.
 - `ServerLimit`: no more requests at a server than it was serving when it refused or ignored one.
 - `memory_bytes`: memory for a second of the rate, beyond what a modest node needs.
 
@@ -45,9 +44,6 @@ Even the shortest request then takes over a second, so much is read ahead and is
 """
 _PIECE_SECONDS: Final = 10.0
 """Peers wait this long for the next piece. With less, a slow source would get too few streams."""
-_STEADY_SECONDS: Final = 5.0
-_STEADY_PART: Final = 0.8
-"""With less, nodes that join a full link one by one would each make it much slower."""
 _KEPT: Final = 0.75
 """The part of the window that outlasts one bad period, such as a pause of the disk."""
 _RATE_SECONDS: Final = 2.0
@@ -97,9 +93,7 @@ class Window:
     in_vain: int = 0
     rest_seconds: float = 0.0
 
-    def after(
-        self, period: Period, ceiling: int, first: int = FIRST_STREAMS, *, is_slow: bool = False
-    ) -> Window:
+    def after(self, period: Period, ceiling: int, first: int = FIRST_STREAMS) -> Window:
         """Return the window for the next period, which has at least the `first` streams.
 
         The best speed is measured anew whenever the window is at its smallest. A window that has
@@ -107,14 +101,10 @@ class Window:
 
         A best speed that was measured while something else used the link is too low. Every later
         rate then seems to be the merit of more streams, and only a new measurement can correct it.
-
-        Args:
-            is_slow: whether the streams have never been fast. Such a source may send once a
-                second, and the time between its bursts must not be taken for crowding.
         """
         rate = period.size_bytes / period.seconds
         average = self.rate + (rate - self.rate) * min(1.0, period.seconds / _RATE_SECONDS)
-        speed = _speed((period,))
+        speed = period.size_bytes / max(period.open_seconds, _SHORTEST_SECONDS)
         best_speed = max(self.best_speed, speed)
         # A larger window is still shrinking, and its best speed may be out of date.
         adds_nothing = max(rate / best_speed, self.streams / 2) < _GAIN * first
@@ -129,7 +119,7 @@ class Window:
                 return Window(first, speed, average, 0, self.rest_seconds - period.seconds)
             if period.has_leftovers or speed > _RISING * self.best_speed:
                 return Window(first, speed, average)
-        elif adds_nothing or (is_crowded and period.has_peers and not is_slow):
+        elif adds_nothing or (is_crowded and period.has_peers):
             in_vain = self.in_vain + 1
         if in_vain >= _PERIODS_IN_VAIN:
             return Window(first, speed, average, 0, _REST_SECONDS if adds_nothing else 0.0)
@@ -137,56 +127,14 @@ class Window:
         return Window(max(first, min(streams, ceiling)), best_speed, average, in_vain)
 
 
-@dataclass(frozen=True, slots=True)
-class SteadySpeed:
-    """The mean speed of a stream, over enough periods to even out bursts and lucky requests.
-
-    Args:
-        highest: the highest such speed so far in bytes per second, or 0 before the first.
-        periods: the periods that will make up the next one.
-    """
-
-    highest: float = 0.0
-    periods: tuple[Period, ...] = ()
-
-    def after(self, period: Period, piece_bytes: int) -> SteadySpeed:
-        """Add a period. A measurement ends after five seconds, or a piece for each stream."""
-        periods = (*self.periods, period)
-        seconds = sum(one.seconds for one in periods)
-        if _speed(periods) * seconds < piece_bytes:
-            if seconds < _STEADY_SECONDS:
-                return SteadySpeed(self.highest, periods)
-            periods = periods[1:] or periods  # New connections often begin with a burst.
-        return SteadySpeed(max(self.highest, _speed(periods)))
-
-    def is_slow(self, piece_bytes: int) -> bool:
-        """Return whether a stream has never been much faster than a piece in ten seconds."""
-        return 0 < _STEADY_PART * self.highest < piece_bytes / _PIECE_SECONDS
-
-
-def _speed(periods: tuple[Period, ...]) -> float:
-    """Return the mean bytes per second of one stream."""
-    open_seconds = sum(one.open_seconds for one in periods)
-    return sum(one.size_bytes for one in periods) / max(open_seconds, _SHORTEST_SECONDS)
-
-
-def most_in_chain(window: Window, period: Period, steady: SteadySpeed, piece_bytes: int) -> int:
-    """Return the most streams for a node that downloads with peers.
+def most_in_chain(rate: float, piece_bytes: int) -> int:
+    """Return the most streams for a node that downloads with peers, at a rate in bytes per second.
 
     Nodes that share a full link to the origin each gain from more streams, at the others' cost. No
     node can tell that from a limit on each connection, so all would go on to the ceiling. The link
     then carries bytes that are read ahead, the chain stands still, and more nodes join the race.
-
-    If streams have never been fast, however, fewer of them would deliver a piece no sooner. They
-    may then double for as long as they keep most of their speed.
     """
-    least_speed = piece_bytes / _PIECE_SECONDS
-    if steady.is_slow(piece_bytes):
-        least_speed = _STEADY_PART * steady.highest
-        if period.size_bytes >= least_speed * period.open_seconds:
-            return 2 * window.streams
-    rate = max(window.rate, period.size_bytes / max(period.seconds, PERIOD_SECONDS))
-    return int(rate / least_speed)
+    return int(rate * _PIECE_SECONDS / piece_bytes)
 
 
 @dataclass(frozen=True, slots=True)

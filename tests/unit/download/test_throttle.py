@@ -9,7 +9,6 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -202,11 +201,11 @@ def test_a_peer_whose_link_is_full_returns_to_four_streams():
 class MeasuredNode:
     """A throttle whose window is kept full of requests that never end, as on a very slow link."""
 
-    def __init__(self, engine: EngineHarness, *, has_peers: bool, file_bytes: int = GIB) -> None:
+    def __init__(self, engine: EngineHarness, *, has_peers: bool) -> None:
         self.throttle = Throttle(PIECE_BYTES)
         self.requests: list[RunningRequest] = []
-        self.hub = SourceStats(ModestHub(engine, {}))
-        self._plan = FilePlan(replace(entry("f", b""), size_bytes=file_bytes), 0)
+        self._hub = SourceStats(ModestHub(engine, {}))
+        self._plan = FilePlan(entry("f", pattern(PIECE)), 0)
         self._now = 0.0
         if has_peers:
             self.throttle.end(self._begin(SourceStats(MemorySource(engine.clock, {}))), None, 0.0)
@@ -214,7 +213,7 @@ class MeasuredNode:
     def receive(self, rate: float) -> int:
         """Receive bytes from the hub for one period, and return the streams of the next."""
         while len(self.requests) < self.throttle.window.streams:
-            self.requests.append(self._begin(self.hub))
+            self.requests.append(self._begin(self._hub))
         for request in self.requests:
             request.read_bytes += int(rate / 2 / len(self.requests))
         self._now += 0.5
@@ -263,39 +262,9 @@ def test_a_new_request_is_kept_if_the_others_only_wait_for_the_node(engine):
 def test_a_node_with_peers_does_not_race_them_for_a_full_link(engine, has_peers, kib_each, streams):
     """Each further stream takes as much from the other nodes as the ones before it."""
     node = MeasuredNode(engine, has_peers=has_peers)
-    node.receive(8 * 5 * MIB)  # before the others filled the link
-    for _ in range(40):
+    for _ in range(8):
         node.receive(node.throttle.window.streams * kib_each * 1024)
     assert node.throttle.window.streams == streams
-
-
-@pytest.mark.parametrize("kib_each", [50, 100, 192])
-@pytest.mark.parametrize(("file_bytes", "streams"), [(GIB, 64), (MIB, 8)])
-def test_a_node_with_peers_gets_all_streams_if_large_files_were_always_slow(
-    engine, kib_each, file_bytes, streams
-):
-    """At such a source, four nodes took three times as long as one node alone."""
-    node = MeasuredNode(engine, has_peers=True, file_bytes=file_bytes)
-    node.receive(8 * (kib_each + 512) * 1024)  # new connections begin with a burst
-    for _ in range(16):
-        node.receive(node.throttle.window.streams * kib_each * 1024)
-    assert node.throttle.window.streams == streams
-
-
-def test_a_peer_that_is_always_slow_gets_no_more_streams(engine):
-    """It is probably waiting for its own download."""
-    node = MeasuredNode(engine, has_peers=True)
-    node.hub.source.kind = ByteSource.PEER
-    assert {node.receive(node.throttle.window.streams * 100 * 1024) for _ in range(20)} == {8}
-
-
-def test_a_slow_source_that_sends_in_bursts_does_not_seem_crowded(engine):
-    """At nginx's `limit_rate`, a node with peers kept aborting all but eight of its requests."""
-    node = MeasuredNode(engine, has_peers=True)
-    for kib_each in [100] * 16 + [170] + [100] * 20:
-        node.receive(node.throttle.window.streams * kib_each * 1024)
-    assert node.throttle.window.streams == 64
-    assert not any(request.taken_back for request in node.requests)
 
 
 def test_a_bandwidth_limit_does_not_make_a_source_send_bytes_twice(engine, monkeypatch):
