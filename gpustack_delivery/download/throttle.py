@@ -52,24 +52,27 @@ class _Meter:
     first_each: int
     streams_each: int
     window: streams.Window
+    periods_alone: int = streams.PERIODS_ALONE
     began: float = inf
     servers: set[str] = field(default_factory=set)
     size_bytes: int = 0
     open_seconds: float = 0.0
 
-    def rate(self, now: float) -> float:
-        """Return the bytes per second of the current period, or the recent average if higher."""
-        return max(
-            self.window.rate, self.size_bytes / max(now - self.began, streams.PERIOD_SECONDS)
-        )
-
-    def end_period(self, now: float, ceiling: int, *, has_leftovers: bool, has_peers: bool) -> None:
+    def end_period(
+        self, now: float, ceiling: int, piece_bytes: int, *, has_leftovers: bool, has_peers: bool
+    ) -> None:
         """Move the window, unless the period is too short or has no bytes, and must go on."""
         if self.size_bytes and now - self.began >= streams.PERIOD_SECONDS / 2:
             period = streams.Period(
                 now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
             )
+            rate = self.size_bytes / max(period.seconds, streams.PERIOD_SECONDS)
+            in_chain = streams.most_in_chain(max(rate, self.window.rate), piece_bytes)
+            if has_peers:
+                ceiling = min(ceiling, in_chain)
             first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
+            used = self.window.streams
+            self.periods_alone = streams.periods_alone(self.periods_alone, used, in_chain)
             self.window = self.window.after(period, ceiling, first)
             self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
             self.began = now
@@ -109,6 +112,10 @@ class Throttle:
         """Return how many streams help at one peer."""
         return self._meters[ByteSource.PEER].streams_each
 
+    def is_better_alone(self) -> bool:
+        """Return whether reading from a peer may cost the node most of its origin's streams."""
+        return not self._has_peers and self._meters[ByteSource.HUB].periods_alone > 0
+
     def begin(self, request: RunningRequest, others: int) -> None:
         """Count a request from now on. `others` are already open at its server."""
         self._open[request] = _Open(others, request.sent_at)
@@ -136,11 +143,12 @@ class Throttle:
         windows = []
         for kind, meter in self._meters.items():
             is_in_use = kind in busy or meter.size_bytes
-            useful = ceiling
-            if self._has_peers:
-                useful = min(ceiling, streams.most_in_chain(meter.rate(now), self.piece_bytes))
             meter.end_period(
-                now, useful, has_leftovers=self._has_leftovers, has_peers=self._has_peers
+                now,
+                ceiling,
+                self.piece_bytes,
+                has_leftovers=self._has_leftovers,
+                has_peers=self._has_peers,
             )
             if is_in_use:
                 windows.append(meter.window)

@@ -132,6 +132,7 @@ class ChainFacts:
         unlisted: whether its own status did not show this download at the latest lookup.
         last: the node at the end of the chain behind this one, or "".
         read_ahead_bytes: how many bytes have arrived behind a range that is still missing.
+        better_alone: whether it needs many slow streams at the origin, which helpers would cost it.
     """
 
     node: str
@@ -155,6 +156,7 @@ class ChainFacts:
     share: int | None = None
     last: str = ""
     read_ahead_bytes: int = 0
+    better_alone: bool = False
 
     def in_zone(self, nodes: Iterable[str]) -> tuple[str, ...]:
         """Return those of some nodes that are in this node's zone; all, if it has no zone."""

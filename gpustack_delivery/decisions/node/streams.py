@@ -8,6 +8,7 @@ The configured concurrency is a ceiling. Below it, a node uses what has been sho
   If the first streams were enough, the node returns to them for a while. Among peers, it also
   returns to them if its streams crowd each other on a slow link, to check that it needs more.
 - `most_in_chain`: among peers, no more streams than each deliver a piece in ten seconds.
+- `periods_alone`: a node that would lose most of its streams to that keeps the origin to itself.
 - `ServerLimit`: no more requests at a server than it was serving when it refused or ignored one.
 - `memory_bytes`: memory for a second of the rate, beyond what a modest node needs.
 
@@ -25,6 +26,8 @@ FIRST_PEER_STREAMS: Final = 4
 """One peer gets fewer at first, since bytes that are read ahead are late at every later node."""
 PERIOD_SECONDS: Final = 0.5
 """The shortest time over which a rate is measured."""
+PERIODS_ALONE: Final = 8
+"""The time in which a window grows from the first streams to the chart's 64, with some slack."""
 MODEST_BYTES_PER_SECOND: Final = 500e6
 MODEST_MEMORY_BYTES: Final = 192 << 20
 """The memory for downloads up to the modest rate. The chart's memory request covers it."""
@@ -44,6 +47,10 @@ Even the shortest request then takes over a second, so much is read ahead and is
 """
 _PIECE_SECONDS: Final = 10.0
 """Peers wait this long for the next piece. With less, a slow source would get too few streams."""
+_MANY_STREAMS: Final = 48
+"""Clearly more than the first streams of the four nodes that can share a download."""
+_MARGIN: Final = 1.5
+"""Near the limit of `most_in_chain`, helpers would add their streams too slowly."""
 _KEPT: Final = 0.75
 """The part of the window that outlasts one bad period, such as a pause of the disk."""
 _RATE_SECONDS: Final = 2.0
@@ -135,6 +142,23 @@ def most_in_chain(rate: float, piece_bytes: int) -> int:
     then carries bytes that are read ahead, the chain stands still, and more nodes join the race.
     """
     return int(rate * _PIECE_SECONDS / piece_bytes)
+
+
+def periods_alone(left: int, streams: int, in_chain: int) -> int:
+    """Return for how many more periods a node keeps the origin to itself, and wants no helpers.
+
+    A node that needs many slow streams would lose most of them to `most_in_chain` as soon as it
+    read from a helper, and helpers could not make up for that. There is no way back, so a single
+    period that is faster or has fewer streams does not decide it.
+
+    Args:
+        left: the result for the period before.
+        streams: how many streams the period had.
+        in_chain: the result of `most_in_chain` for it.
+    """
+    if in_chain >= _MARGIN * streams:
+        return max(left - PERIODS_ALONE // 2, 0)
+    return PERIODS_ALONE if streams > _MANY_STREAMS else max(left - 1, 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -267,6 +267,32 @@ def test_a_node_with_peers_does_not_race_them_for_a_full_link(engine, has_peers,
     assert node.throttle.window.streams == streams
 
 
+@pytest.mark.parametrize(
+    ("kib_each", "kib_in_all", "periods"),
+    [(5000, 10**6, 2), (384, 10**6, 2), (5000, 1000, 8), (100, 1600, 8)],
+    ids=["fast", "fast enough for a chain", "a slow link", "a limit for each client"],
+)
+def test_a_node_soon_accepts_helpers(engine, kib_each, kib_in_all, periods):
+    node = MeasuredNode(engine, has_peers=False)
+    for _ in range(periods):
+        assert node.throttle.is_better_alone()
+        node.receive(min(node.throttle.window.streams * kib_each, kib_in_all) * 1024)
+    assert not node.throttle.is_better_alone()
+
+
+@pytest.mark.parametrize("kib_each", [50, 100, 192])
+def test_a_node_that_needs_many_slow_streams_wants_no_helpers(engine, kib_each):
+    """With helpers, four nodes took three times as long as one node alone."""
+    node = MeasuredNode(engine, has_peers=False)
+    for factor in [1] * 12 + [0.1, 0.1, 1, 1, 1, 1, 1.9] + [1] * 12:
+        node.receive(node.throttle.window.streams * kib_each * 1024 * factor)
+        assert node.throttle.is_better_alone()
+
+
+def test_a_node_that_has_read_from_peers_has_nothing_to_lose_by_helpers(engine):
+    assert not MeasuredNode(engine, has_peers=True).throttle.is_better_alone()
+
+
 def test_a_bandwidth_limit_does_not_make_a_source_send_bytes_twice(engine, monkeypatch):
     """What the limit holds back is already in the socket's buffers, and an abort would drop it."""
     monkeypatch.setattr(limits, "UNIT_BYTES", PIECE // 8)

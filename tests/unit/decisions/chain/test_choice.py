@@ -332,6 +332,15 @@ def test_a_root_keeps_the_shares_that_it_has_nearly_read(read_ahead_mib, shared)
     assert bool(state.sharing.helpers) == shared
 
 
+@pytest.mark.parametrize("better_alone", [False, True])
+def test_a_root_appoints_no_helper_that_would_cost_it_its_streams(better_alone):
+    helper = Neighbour("b", precedes=False, can_help=True)
+    seen = facts(helper, size_bytes=8 << 30, missing=[2 << 30] * 4)
+    state = ChainState(0, sources=Sources(origin=True))
+    state = share_out(state, replace(seen, better_alone=better_alone))
+    assert bool(state.sharing.helpers) != better_alone
+
+
 @pytest.mark.parametrize(("probe_bytes", "replaced"), [(11, False), (30, True)])
 def test_a_root_is_not_blamed_for_helpers_that_have_just_begun(probe_bytes, replaced):
     """A node that doubles its speed by trying the origin does not always replace the chain's root.
