@@ -52,7 +52,7 @@ class _Meter:
     first_each: int
     streams_each: int
     window: streams.Window
-    periods_alone: int = streams.PERIODS_ALONE
+    periods_alone: int = streams.FIRST_PERIODS_ALONE
     began: float = inf
     servers: set[str] = field(default_factory=set)
     size_bytes: int = 0
@@ -66,14 +66,15 @@ class _Meter:
             period = streams.Period(
                 now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
             )
-            rate = self.size_bytes / max(period.seconds, streams.PERIOD_SECONDS)
-            in_chain = streams.most_in_chain(max(rate, self.window.rate), piece_bytes)
             if has_peers:
+                rate = self.size_bytes / max(period.seconds, streams.PERIOD_SECONDS)
+                in_chain = streams.most_in_chain(max(rate, self.window.rate), piece_bytes)
                 ceiling = min(ceiling, in_chain)
             first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
-            used = self.window.streams
-            self.periods_alone = streams.periods_alone(self.periods_alone, used, in_chain)
             self.window = self.window.after(period, ceiling, first)
+            self.periods_alone = streams.periods_alone(
+                self.periods_alone, period, self.window.best_speed, piece_bytes
+            )
             self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
             self.began = now
             self.servers.clear()

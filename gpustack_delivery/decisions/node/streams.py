@@ -26,7 +26,7 @@ FIRST_PEER_STREAMS: Final = 4
 """One peer gets fewer at first, since bytes that are read ahead are late at every later node."""
 PERIOD_SECONDS: Final = 0.5
 """The shortest time over which a rate is measured."""
-PERIODS_ALONE: Final = 8
+FIRST_PERIODS_ALONE: Final = 8
 """The time in which a window grows from the first streams to the chart's 64, with some slack."""
 MODEST_BYTES_PER_SECOND: Final = 500e6
 MODEST_MEMORY_BYTES: Final = 192 << 20
@@ -47,10 +47,11 @@ Even the shortest request then takes over a second, so much is read ahead and is
 """
 _PIECE_SECONDS: Final = 10.0
 """Peers wait this long for the next piece. With less, a slow source would get too few streams."""
-_MANY_STREAMS: Final = 48
-"""Clearly more than the first streams of the four nodes that can share a download."""
-_MARGIN: Final = 1.5
-"""Near the limit of `most_in_chain`, helpers would add their streams too slowly."""
+_MARGIN: Final = 1.25
+"""A stream must be this much faster than that, or `most_in_chain` hardly lets the number grow."""
+_MANY_STREAMS: Final = 33
+"""Just more than the first streams of the four nodes that can share a download."""
+_LONGEST_PERIODS_ALONE: Final = 120
 _KEPT: Final = 0.75
 """The part of the window that outlasts one bad period, such as a pause of the disk."""
 _RATE_SECONDS: Final = 2.0
@@ -144,21 +145,21 @@ def most_in_chain(rate: float, piece_bytes: int) -> int:
     return int(rate * _PIECE_SECONDS / piece_bytes)
 
 
-def periods_alone(left: int, streams: int, in_chain: int) -> int:
+def periods_alone(left: int, period: Period, best_speed: float, piece_bytes: int) -> int:
     """Return for how many more periods a node keeps the origin to itself, and wants no helpers.
 
     A node that needs many slow streams would lose most of them to `most_in_chain` as soon as it
-    read from a helper, and helpers could not make up for that. There is no way back, so a single
-    period that is faster or has fewer streams does not decide it.
+    read from a helper, and helpers could not make up for that. There is no way back, so it takes
+    several fast periods to end this, or a long time in which fewer streams would have done.
 
     Args:
         left: the result for the period before.
-        streams: how many streams the period had.
-        in_chain: the result of `most_in_chain` for it.
     """
-    if in_chain >= _MARGIN * streams:
-        return max(left - PERIODS_ALONE // 2, 0)
-    return PERIODS_ALONE if streams > _MANY_STREAMS else max(left - 1, 0)
+    if period.size_bytes >= period.open_seconds * _MARGIN * piece_bytes / _PIECE_SECONDS:
+        return left // 2 if left > FIRST_PERIODS_ALONE // 2 else 0
+    if period.size_bytes > _MANY_STREAMS * best_speed * period.seconds:
+        return _LONGEST_PERIODS_ALONE
+    return max(left - 1, 0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -269,7 +269,7 @@ def test_a_node_with_peers_does_not_race_them_for_a_full_link(engine, has_peers,
 
 @pytest.mark.parametrize(
     ("kib_each", "kib_in_all", "periods"),
-    [(5000, 10**6, 2), (384, 10**6, 2), (5000, 1000, 8), (100, 1600, 8)],
+    [(5000, 10**6, 2), (384, 10**6, 2), (5000, 1000, 8), (100, 2800, 8)],
     ids=["fast", "fast enough for a chain", "a slow link", "a limit for each client"],
 )
 def test_a_node_soon_accepts_helpers(engine, kib_each, kib_in_all, periods):
@@ -284,7 +284,7 @@ def test_a_node_soon_accepts_helpers(engine, kib_each, kib_in_all, periods):
 def test_a_node_that_needs_many_slow_streams_wants_no_helpers(engine, kib_each):
     """With helpers, four nodes took three times as long as one node alone."""
     node = MeasuredNode(engine, has_peers=False)
-    for factor in [1] * 12 + [0.1, 0.1, 1, 1, 1, 1, 1.9] + [1] * 12:
+    for factor in [6] + [1] * 12 + [0.1] * 16 + [1, 1.9] + [1] * 12:
         node.receive(node.throttle.window.streams * kib_each * 1024 * factor)
         assert node.throttle.is_better_alone()
 
