@@ -10,7 +10,7 @@ from gpustack_delivery.decisions.chain.order import rank
 from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.peers import served_downloads
 from gpustack_delivery.peers.served_downloads import ServedDownload
-from tests.unit.download.harness import pattern
+from tests.unit.download.harness import MemoryStream, pattern
 from tests.unit.peers.harness import PIECE, hub_of, hub_total, manifest_of
 
 pytestmark = pytest.mark.slow
@@ -40,6 +40,18 @@ def test_each_of_four_nodes_downloads_a_quarter(cluster, chain):
     start(chain)
     cluster.finish(*chain, within_seconds=ALONE_SECONDS / 2)
     assert [node.from_hub for node in chain] == [MANIFEST.size_bytes / 4] * 4
+
+
+def test_a_root_with_many_slow_streams_downloads_alone(cluster, chain, monkeypatch):
+    read = MemoryStream.read_into  # It would wait for a whole piece, which a socket does not.
+    monkeypatch.setattr(MemoryStream, "read_into", lambda s, view: read(s, view[: PIECE // 64]))
+    nodes = chain[:2]
+    for node in nodes:
+        node.scheduler.change(concurrency=64, bytes_per_second=0)
+        hub_of(node).streams, hub_of(node).bytes_per_second = 64, PIECE / 20
+    start(nodes)
+    cluster.clock.advance(9)
+    assert [len(hub_of(node).open_now) for node in nodes] == [64, 0]
 
 
 def test_the_share_of_a_dead_helper_is_resumed(cluster, chain):
