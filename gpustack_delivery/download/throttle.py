@@ -62,24 +62,33 @@ class _Meter:
         self, now: float, ceiling: int, piece_bytes: int, *, has_leftovers: bool, has_peers: bool
     ) -> None:
         """Move the window, unless the period is too short or has no bytes, and must go on."""
-        if self.size_bytes and now - self.began >= streams.PERIOD_SECONDS / 2:
-            period = streams.Period(
-                now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
-            )
-            if has_peers:
-                rate = self.size_bytes / max(period.seconds, streams.PERIOD_SECONDS)
-                in_chain = streams.most_in_chain(max(rate, self.window.rate), piece_bytes)
-                ceiling = min(ceiling, in_chain)
-            first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
-            self.window = self.window.after(period, ceiling, first)
-            self.periods_alone = streams.periods_alone(
-                self.periods_alone, period, self.window.best_speed, piece_bytes
-            )
-            self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
+        if now - self.began < streams.PERIOD_SECONDS / 2:
+            return
+        period = streams.Period(
+            now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
+        )
+        streams_before = self.window.streams
+        if self.size_bytes:
+            self._move_window(period, ceiling, piece_bytes)
             self.began = now
             self.servers.clear()
             self.size_bytes = 0
             self.open_seconds = 0.0
+        self.periods_alone = streams.periods_alone(
+            self.periods_alone,
+            period,
+            self.window.best_speed,
+            piece_bytes,
+            has_grown=self.window.streams > streams_before,
+        )
+
+    def _move_window(self, period: streams.Period, ceiling: int, piece_bytes: int) -> None:
+        if period.has_peers:
+            rate = period.size_bytes / max(period.seconds, streams.PERIOD_SECONDS)
+            ceiling = min(ceiling, streams.most_in_chain(max(rate, self.window.rate), piece_bytes))
+        first = min(self.first_each * len(self.servers), streams.FIRST_STREAMS)
+        self.window = self.window.after(period, ceiling, first)
+        self.streams_each = max(self.first_each, self.window.streams // len(self.servers))
 
 
 def _new_meters() -> dict[ByteSource, _Meter]:

@@ -188,10 +188,7 @@ def _spare_shares(state: ChainState, facts: ChainFacts, sharing: Sharing) -> lis
     requests delay the chain. That shows only in a small tree, so the root measures its own speed
     before it gives a small share away.
     """
-    if len(sharing.dismissed.until) >= _MOST_DISMISSED or _is_paused(sharing):
-        return []
-    # A root whose origin stays silent has no streams to lose.
-    if facts.better_alone and (facts.received_bytes or sharing.own_seconds <= LEASE_SECONDS):
+    if facts.better_alone or len(sharing.dismissed.until) >= _MOST_DISMISSED or _is_paused(sharing):
         return []
     missing = facts.missing
     own = sorted(set(range(SHARES)) - sharing.helpers.keys(), key=lambda share: -missing[share])

@@ -132,7 +132,7 @@ class ChainFacts:
         unlisted: whether its own status did not show this download at the latest lookup.
         last: the node at the end of the chain behind this one, or "".
         read_ahead_bytes: how many bytes have arrived behind a range that is still missing.
-        better_alone: whether it needs many slow streams at the origin, which helpers would cost it.
+        better_alone: whether it may need many slow streams, which helpers would cost it.
     """
 
     node: str

@@ -48,10 +48,13 @@ Even the shortest request then takes over a second, so much is read ahead and is
 _PIECE_SECONDS: Final = 10.0
 """Peers wait this long for the next piece. With less, a slow source would get too few streams."""
 _MARGIN: Final = 1.25
-"""A stream must be this much faster than that, or `most_in_chain` hardly lets the number grow."""
+"""`most_in_chain` hardly lets streams grow unless a piece takes less time by this factor."""
 _MANY_STREAMS: Final = 33
 """Just more than the first streams of the four nodes that can share a download."""
 _LONGEST_PERIODS_ALONE: Final = 120
+"""About a minute, so that a slow spell of the origin does not cost a node its streams."""
+_GROWING_PERIODS_ALONE: Final = 2
+"""A window of slow streams that still grows may turn out to need many."""
 _KEPT: Final = 0.75
 """The part of the window that outlasts one bad period, such as a pause of the disk."""
 _RATE_SECONDS: Final = 2.0
@@ -145,7 +148,9 @@ def most_in_chain(rate: float, piece_bytes: int) -> int:
     return int(rate * _PIECE_SECONDS / piece_bytes)
 
 
-def periods_alone(left: int, period: Period, best_speed: float, piece_bytes: int) -> int:
+def periods_alone(
+    left: int, period: Period, best_speed: float, piece_bytes: int, *, has_grown: bool
+) -> int:
     """Return for how many more periods a node keeps the origin to itself, and wants no helpers.
 
     A node that needs many slow streams would lose most of them to `most_in_chain` as soon as it
@@ -154,12 +159,14 @@ def periods_alone(left: int, period: Period, best_speed: float, piece_bytes: int
 
     Args:
         left: the result for the period before.
+        period: it may have no bytes, since a node has no streams to lose at a silent origin.
+        has_grown: whether the period has made the window larger.
     """
-    if period.size_bytes >= period.open_seconds * _MARGIN * piece_bytes / _PIECE_SECONDS:
+    if period.size_bytes > period.open_seconds * _MARGIN * piece_bytes / _PIECE_SECONDS:
         return left // 2 if left > FIRST_PERIODS_ALONE // 2 else 0
     if period.size_bytes > _MANY_STREAMS * best_speed * period.seconds:
         return _LONGEST_PERIODS_ALONE
-    return max(left - 1, 0)
+    return max(left - 1, _GROWING_PERIODS_ALONE if has_grown else 0)
 
 
 @dataclass(frozen=True, slots=True)

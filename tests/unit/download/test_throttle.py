@@ -289,6 +289,23 @@ def test_a_node_that_needs_many_slow_streams_wants_no_helpers(engine, kib_each):
         assert node.throttle.is_better_alone()
 
 
+@pytest.mark.parametrize("first_rate", [0, 1000], ids=["at once", "after a small file"])
+def test_a_node_accepts_helpers_if_its_origin_stays_silent(engine, first_rate):
+    node = MeasuredNode(engine, has_peers=False)
+    for rate in [first_rate] + [0] * 7:
+        node.receive(rate)
+    assert not node.throttle.is_better_alone()
+
+
+def test_a_burst_at_the_start_does_not_cost_a_node_its_slow_streams(engine):
+    """New streams deliver late at a distant origin, and helpers came while the window grew."""
+    node = MeasuredNode(engine, has_peers=False)
+    node.receive(8 * 600 * 1024)
+    for delivering in (8, 8, 12, 18, 27, 40, 64):
+        node.receive(delivering * 100 * 1024)
+        assert node.throttle.is_better_alone()
+
+
 def test_a_node_that_has_read_from_peers_has_nothing_to_lose_by_helpers(engine):
     assert not MeasuredNode(engine, has_peers=True).throttle.is_better_alone()
 

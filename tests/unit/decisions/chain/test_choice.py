@@ -332,21 +332,14 @@ def test_a_root_keeps_the_shares_that_it_has_nearly_read(read_ahead_mib, shared)
     assert bool(state.sharing.helpers) == shared
 
 
-@pytest.mark.parametrize(
-    ("better_alone", "received_bytes", "shared_at"),
-    [(False, 1, [0, 2, 4]), (True, 1, []), (True, 0, [4])],
-    ids=["fast streams", "many slow streams", "a silent origin"],
-)
-def test_a_root_appoints_no_helper_that_would_cost_it_its_streams(
-    better_alone, received_bytes, shared_at
-):
+@pytest.mark.parametrize("better_alone", [False, True])
+def test_a_root_appoints_no_helper_that_would_cost_it_its_streams(better_alone):
     helper = Neighbour("b", precedes=False, can_help=True)
     state = ChainState(0, sources=Sources(origin=True))
     for now in (0, 2, 4):
         seen = facts(helper, now=now, size_bytes=8 << 30, missing=[2 << 30] * 4)
-        seen = replace(seen, better_alone=better_alone, received_bytes=received_bytes)
-        state = share_out(state, seen)
-        assert bool(state.sharing.helpers) == (now in shared_at)
+        state = share_out(state, replace(seen, better_alone=better_alone))
+        assert bool(state.sharing.helpers) != better_alone
 
 
 @pytest.mark.parametrize(("probe_bytes", "replaced"), [(11, False), (30, True)])
