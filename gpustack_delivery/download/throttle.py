@@ -47,12 +47,14 @@ class _Meter:
     Args:
         first_each: the streams that one server gets at first.
         streams_each: the part of the window that falls to one server.
+        most_streams: the largest window so far.
     """
 
     first_each: int
     streams_each: int
     window: streams.Window
     periods_alone: int = streams.FIRST_PERIODS_ALONE
+    most_streams: int = streams.FIRST_STREAMS
     began: float = inf
     servers: set[str] = field(default_factory=set)
     size_bytes: int = 0
@@ -67,7 +69,6 @@ class _Meter:
         period = streams.Period(
             now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
         )
-        streams_before = self.window.streams
         if self.size_bytes:
             self._move_window(period, ceiling, piece_bytes)
             self.began = now
@@ -79,8 +80,9 @@ class _Meter:
             period,
             self.window.best_speed,
             piece_bytes,
-            has_grown=self.window.streams > streams_before,
+            has_grown=self.window.streams > self.most_streams,
         )
+        self.most_streams = max(self.most_streams, self.window.streams)
 
     def _move_window(self, period: streams.Period, ceiling: int, piece_bytes: int) -> None:
         if period.has_peers:

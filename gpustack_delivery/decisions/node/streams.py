@@ -160,7 +160,7 @@ def periods_alone(
     Args:
         left: the result for the period before.
         period: it may have no bytes, since a node has no streams to lose at a silent origin.
-        has_grown: whether the period has made the window larger.
+        has_grown: whether the period has made the window larger than ever.
     """
     if period.size_bytes > period.open_seconds * _MARGIN * piece_bytes / _PIECE_SECONDS:
         return left // 2 if left > FIRST_PERIODS_ALONE // 2 else 0

@@ -306,6 +306,14 @@ def test_a_burst_at_the_start_does_not_cost_a_node_its_slow_streams(engine):
         assert node.throttle.is_better_alone()
 
 
+def test_a_node_accepts_helpers_if_its_window_only_swings(engine):
+    """A limit for each client delivered in bursts, and each of them counted as growth."""
+    node = MeasuredNode(engine, has_peers=False)
+    for kib in [1400, 2600] * 6:
+        node.receive(kib * 1024)
+    assert not node.throttle.is_better_alone()
+
+
 def test_a_node_that_has_read_from_peers_has_nothing_to_lose_by_helpers(engine):
     assert not MeasuredNode(engine, has_peers=True).throttle.is_better_alone()
 
