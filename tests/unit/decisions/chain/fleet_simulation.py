@@ -292,8 +292,7 @@ class Fleet(Network):
         helpers = node.state.sharing.helpers
         for share, name in [(None, followed)] if followed else helpers.items():
             source = self._by_name[name]
-            wait_seconds = max(node.period_ends_at - self.now, 0) if followed else 0
-            if self._is_silent(node, source, min(wait_seconds, LONGEST_POLL_SECONDS)):
+            if self._is_silent(node, source, LONGEST_POLL_SECONDS):
                 continue
             if not self._answers(node, source):
                 node.must_choose = True
