@@ -127,7 +127,7 @@ PERIODIC: Final = (
     *KIND,
     _benchmark("figures-xet", 12, "figures PIECE=xet"),
     _benchmark("figures-node", 45, "figures PIECE=node", *_LINKS, *_BUCKETS, *_OTHER_TOOLS),
-    _benchmark("figures-fleets", 60, "figures PIECE=fleets", *_LINKS, "iptables"),
+    _benchmark("figures-fleets", 75, "figures PIECE=fleets", *_LINKS, "iptables"),
     _benchmark("figures-large", 45, "figures PIECE=large", *_BUCKETS, "cc"),
     _benchmark("figures-pods", 30, "cluster-down figures PIECE=pods", "docker-registry", "runc"),
 )
