@@ -292,7 +292,8 @@ class Fleet(Network):
         helpers = node.state.sharing.helpers
         for share, name in [(None, followed)] if followed else helpers.items():
             source = self._by_name[name]
-            if self._is_silent(node, source, LONGEST_POLL_SECONDS):
+            wait_seconds = max(node.period_ends_at - self.now, 0) if followed else 0
+            if self._is_silent(node, source, min(wait_seconds, LONGEST_POLL_SECONDS)):
                 continue
             if not self._answers(node, source):
                 node.must_choose = True

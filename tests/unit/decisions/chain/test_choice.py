@@ -121,7 +121,7 @@ def test_each_node_that_dies_silently_adds_a_few_seconds() -> None:
     fleet = Fleet(5, COUNT, SECONDS)
     with_deaths(fleet)
     assert fleet.run(fleet.nodes) <= CHAIN + 12 * 3.5
-    assert fleet.copies <= 1.25
+    assert fleet.copies <= 1.2
 
 
 def test_nodes_that_start_one_by_one_form_one_chain() -> None:
@@ -135,7 +135,7 @@ def test_nodes_that_start_one_by_one_form_one_chain() -> None:
     assert fleet.copies <= 1.05
 
 
-@pytest.mark.parametrize("seed", [7, 8, 9])
+@pytest.mark.parametrize("seed", [5, 7, 9])
 def test_a_fleet_copes_with_dead_late_and_slow_nodes_at_once(seed: int) -> None:
     fleet = Fleet(seed, COUNT, SECONDS)
     with_deaths(fleet)
