@@ -11,6 +11,7 @@ import os
 import pickle
 import time
 from collections.abc import Mapping
+from contextlib import ExitStack
 from functools import lru_cache
 from importlib import resources
 from pathlib import Path
@@ -22,7 +23,7 @@ from emulator import chart
 from emulator.clock import ManualClock
 from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions
-from emulator.node import Node
+from emulator.node import DRIVER, Node
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.decisions.pods.rendering import PodAdditions
 from gpustack_delivery.errors import ConfigurationError, HostError
@@ -76,10 +77,13 @@ def _token_of(kubeconfig: Path) -> Token:
 class EmbeddedPlugin:
     """The plugin of one node and its registration with kubelet."""
 
-    def __init__(self, node_name: str, plugin: Plugin, registrar: Registrar) -> None:
+    def __init__(
+        self, node_name: str, plugin: Plugin, registrar: Registrar, serving: ExitStack | None = None
+    ) -> None:
         self.node_name = node_name
         self._plugin = plugin
         self._registrar = registrar
+        self._serving = serving or ExitStack()
 
     @property
     def secure_port(self) -> int:
@@ -95,6 +99,7 @@ class EmbeddedPlugin:
         """Stop the plugin and the registrar; mounts stay, as when the Pod is deleted."""
         self._registrar.stop()
         self._plugin.stop()
+        self._serving.close()
 
 
 class _EmbeddedPorts:
@@ -251,11 +256,22 @@ class Embedded:
         # The emulator has its own types for mounts and usage, with the same fields.
         mounts = cast(Mounts, node.mounts)
         disk = cast(Disk, node.disk)
-        plugin = Plugin(options, clock=self._cluster.clock, kube=kube, mounts=mounts, disk=disk)
-        plugin.start()
+        plugin = Plugin(
+            options,
+            clock=self._cluster.clock,
+            kube=kube,
+            mounts=mounts,
+            disk=disk,
+            interceptors=[node.transit.interceptor],
+        )
+        # The registrar needs no interceptor, because its handlers never wait.
         registrar = Registrar(node.csi_socket, node.plugins_registry)
-        registrar.start()
-        running = EmbeddedPlugin(node.name, plugin, registrar)
+        registration = node.plugins_registry / f"{DRIVER}-reg.sock"
+        with ExitStack() as serving:
+            serving.enter_context(node.transit.serving(node.csi_socket, registration))
+            plugin.start()
+            registrar.start()
+            running = EmbeddedPlugin(node.name, plugin, registrar, serving.pop_all())
         self._plugins.append(running)
         return running
 

@@ -22,6 +22,7 @@ from emulator.kubelet.configz import configuration
 from emulator.kubelet.node_objects import NodeDescription
 from emulator.kubelet.pods import Runtime
 from emulator.kubelet.publishing import VolumePath
+from emulator.kubelet.transit import Transit
 from emulator.mounts import MountTable, NodeKernelMounts
 
 DRIVER = "model.csi.gpustack.ai"
@@ -99,6 +100,7 @@ class Node:
         self.disk = disk
         self.mounts = mounts
         self.configuration: dict[str, Any] = {}
+        self.transit = Transit()
         self._client = client
         self._description = description
         self._runtime = Runtime()
@@ -143,6 +145,7 @@ class Node:
                 pod_network=self.address.rpartition(".")[0],
                 minor=int(self._description.version.split(".")[1]),
                 deadlines=self._deadlines,
+                transit=self.transit,
             )
             self._kubelet = Kubelet(
                 self._client, self._client.api.clock, self._description, machine

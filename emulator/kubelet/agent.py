@@ -24,6 +24,7 @@ from emulator.kubelet.pod_volumes import PodVolumes
 from emulator.kubelet.pods import PodWorker, Runtime
 from emulator.kubelet.publishing import Publisher, volumes_on_disk
 from emulator.kubelet.registration import Plugins
+from emulator.kubelet.transit import Transit
 from emulator.mounts import MountTable, NodeKernelMounts
 
 _log = logging.getLogger(__name__)
@@ -41,6 +42,7 @@ class Machine:
     pod_network: str  # the first three numbers of its Pods' addresses
     minor: int
     deadlines: Deadlines = field(default_factory=Deadlines)
+    transit: Transit = field(default_factory=Transit)
 
 
 class Kubelet:
@@ -53,7 +55,7 @@ class Kubelet:
         self._clock = clock
         self._description = description
         self._machine = machine
-        self._calls = PluginCalls(clock, machine.deadlines)
+        self._calls = PluginCalls(clock, machine.deadlines, machine.transit)
         self._objects = NodeObjects(client, description, clock)
         registry = machine.kubelet_dir / "plugins_registry"
         registry.mkdir(parents=True, exist_ok=True)

@@ -20,6 +20,7 @@ from emulator.clock import wait_until
 from emulator.contracts import Clock
 from emulator.idle import yield_cpu
 from emulator.k8s_wire import plugins_pb2
+from emulator.kubelet.transit import Transit
 from emulator.plugin_calls import CSI_NODE, REGISTRATION, method
 
 CALL_SECONDS = 120.0
@@ -71,7 +72,8 @@ class Deadlines:
 class PluginCalls:
     """Makes the gRPC calls of one kubelet."""
 
-    def __init__(self, clock: Clock, deadlines: Deadlines) -> None:
+    def __init__(self, clock: Clock, deadlines: Deadlines, transit: Transit) -> None:
+        self.transit = transit
         self._clock = clock
         self._deadlines = deadlines
         self._changed = threading.Condition()
@@ -86,8 +88,11 @@ class PluginCalls:
     def call(self, plugin: Path, path: str, request: Any, seconds: float) -> Any:
         """Call a method such as /csi.v1.Node/NodeGetInfo. Raises CallError or CallCancelled."""
         seconds = self._deadlines.of(path.rpartition("/")[2], seconds)
-        with grpc.insecure_channel(f"unix:{plugin}", options=_OPTIONS) as channel:
-            future = method(channel, path).future(request, timeout=seconds)
+        with (
+            self.transit.calling(plugin) as metadata,
+            grpc.insecure_channel(f"unix:{plugin}", options=_OPTIONS) as channel,
+        ):
+            future = method(channel, path).future(request, timeout=seconds, metadata=metadata)
             future.add_done_callback(self._wake)
             self._await(future, seconds)
             try:
@@ -148,7 +153,8 @@ class RegistrationClient:
         self._calls = calls
 
     def info(self) -> Any:
-        _await_listener(self.socket)
+        with self._calls.transit.underway():  # its pauses are in real time
+            _await_listener(self.socket)
         return self._call("GetInfo", plugins_pb2.Empty(), 1.0)
 
     def notify(self, error: str = "") -> None:

@@ -9,6 +9,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -80,6 +81,8 @@ class Plugin:
         self.registration_socket = node.plugins_registry / f"{NAME}-reg.sock"
         self._mounts: MountTable | NodeKernelMounts = node.mounts
         self._clock = clock
+        self._transit = node.transit
+        self._serving = ExitStack()
         self._source = node.kubelet_dir.parent / "served"
         self._lock = threading.Lock()
         self._servers: list[grpc.Server] = []
@@ -91,11 +94,12 @@ class Plugin:
         (self._source / "hello").write_text("hi", encoding="utf-8")
         self.socket.parent.mkdir(exist_ok=True)
         self._pool = ThreadPoolExecutor(8, thread_name_prefix="fake-csi")
+        self._serving.enter_context(self._transit.serving(self.socket, self.registration_socket))
         for path, file, service in (
             (self.socket, csi_pb2, "Node"),
             (self.registration_socket, pluginregistration_pb2, "Registration"),
         ):
-            server = grpc.server(self._pool)
+            server = grpc.server(self._pool, interceptors=[self._transit.interceptor])
             served = service_handler(file.DESCRIPTOR.services_by_name[service], self)
             server.add_generic_rpc_handlers((served,))
             # Bound elsewhere and moved, so that the server does not remove it when it is killed.
@@ -119,6 +123,7 @@ class Plugin:
         for server in self._servers:
             server.stop(None).wait()
         self._servers.clear()
+        self._serving.close()
         if self._pool is not None:
             self._pool.shutdown()
             self._pool = None

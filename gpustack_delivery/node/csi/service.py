@@ -8,7 +8,7 @@ the methods that are not defined here.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -49,12 +49,16 @@ class DriverSocket(SocketServer):
         path: where kubelet finds it.
         node_name: returned by NodeGetInfo.
         mounter: handles mount calls.
+        interceptors: gRPC server interceptors, which see every call.
     """
 
-    def __init__(self, path: Path, node_name: str, mounter: Mounter) -> None:
+    def __init__(
+        self, path: Path, node_name: str, mounter: Mounter, interceptors: Sequence[Any] = ()
+    ) -> None:
         services = csi_pb2.DESCRIPTOR.services_by_name
         node = _Node(node_name, mounter, self.extra_thread)
-        super().__init__(path, {services["Identity"]: _Identity(), services["Node"]: node})
+        served = {services["Identity"]: _Identity(), services["Node"]: node}
+        super().__init__(path, served, interceptors)
 
 
 class _Identity:

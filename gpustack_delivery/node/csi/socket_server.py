@@ -10,10 +10,10 @@ import os
 import socket
 import stat
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import grpc
 from google.protobuf.descriptor import ServiceDescriptor
@@ -42,9 +42,15 @@ class SocketServer:
         path: the socket; its folder is made with mode 0750, and a dead socket in its place is
             removed.
         services: the implementation of each service.
+        interceptors: gRPC server interceptors, which see every call.
     """
 
-    def __init__(self, path: Path, services: Mapping[ServiceDescriptor, object]) -> None:
+    def __init__(
+        self,
+        path: Path,
+        services: Mapping[ServiceDescriptor, object],
+        interceptors: Sequence[Any] = (),
+    ) -> None:
         length = len(os.fsencode(path))
         if length > LONGEST_SOCKET_PATH:
             raise ConfigurationError(
@@ -53,6 +59,7 @@ class SocketServer:
             )
         self._path = path
         self._services = services
+        self._interceptors = interceptors
         self._server: grpc.Server | None = None
         self._pool: CallThreads | None = None
         self._file: tuple[int, int] | None = None
@@ -102,7 +109,7 @@ class SocketServer:
             self._pool = None
 
     def _bind(self) -> None:
-        server = grpc.server(self._pool)
+        server = grpc.server(self._pool, interceptors=self._interceptors)
         server.add_generic_rpc_handlers(
             tuple(service_handler(*service) for service in self._services.items())
         )
