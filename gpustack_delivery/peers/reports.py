@@ -4,7 +4,7 @@ A node that has died responds to nothing, and the request for its progress takes
 time out. A node that merely lacks CPU can be late by seconds too, so nobody can be blamed sooner.
 But the whole chain stands still while its downstream peer waits.
 
-A node that has reported before therefore gets only one second more than it was asked to wait. After
+A node that has reported before therefore gets only one second, or two to answer a long poll. After
 that it is *silent*: the rules see its previous report, marked as such, and can read from another
 node. Meanwhile a second request runs in the background, and either ends the silence or fails.
 
@@ -68,7 +68,7 @@ class Reports:
         def ask(node: str) -> PeerProgress:
             seconds = self._client.progress_seconds
             if node in hurried:
-                seconds = wanted.wait_seconds + self._client.overdue_seconds
+                seconds = self._seconds_until_overdue(wanted)
             return self._client.progress(self._url_of(node), self._digest, wanted, seconds)
 
         outcomes: dict[str, Outcome] = {}
@@ -89,6 +89,17 @@ class Reports:
             outcomes[node] = self._remember(node, outcome)
         return outcomes
 
+    def _seconds_until_overdue(self, wanted: ProgressRequest) -> float:
+        """Return how long a response may take.
+
+        A poll is cut short at the end of a period. It still gets a full poll's time, or chance
+        would decide whether a node that pauses loses its place, which disturbs the whole chain.
+        """
+        overdue_seconds = self._client.overdue_seconds
+        if not wanted.wait_seconds:
+            return overdue_seconds
+        return max(wanted.wait_seconds, overdue_seconds) + overdue_seconds
+
     def _remember(self, node: str, outcome: Outcome) -> Outcome:
         if isinstance(outcome, PeerProgress):
             self._previous[node] = outcome
@@ -99,7 +110,7 @@ class Reports:
     def _ask_again(self, node: str, wanted: ProgressRequest) -> None:
         """Mark a node as overdue, and repeat the request for its progress in the background."""
         client = self._client
-        spent_seconds = wanted.wait_seconds + client.overdue_seconds
+        spent_seconds = self._seconds_until_overdue(wanted)
         seconds = max(client.progress_seconds - spent_seconds, client.overdue_seconds)
 
         def ask(node: str) -> PeerProgress:

@@ -105,11 +105,24 @@ def _in_chain(state: ChainState, facts: ChainFacts) -> ChainState:
     leader = _leader(state, facts)
     if leader is None:
         return _as_root(state, facts)
+    if leader.silent and leader.is_root:
+        _search_in_advance(state, facts)
     if leader.whole_only:
         return with_sources(state, Sources(ready=nearest_ready(state, facts)[:READY_SOURCES]))
     if state.sources == Sources(leader.node, branch=True) and not leader.silent:
         return state
     return _choose_upstream(leader, state, facts)
+
+
+def _search_in_advance(state: ChainState, facts: ChainFacts) -> None:
+    """Ask the nodes that this one will have to search if the silent root turns out to be dead.
+
+    The whole chain stands still until that search ends, and other dead nodes prolong it. Their
+    delays now overlap the root's timeout, and do not use up every node's stall budget after it.
+    """
+    for other in _others(state, facts):
+        if not other.silent and _leads(other, state, facts):
+            return
 
 
 def _in_fallback(state: ChainState, facts: ChainFacts, fallback: OriginFallback) -> ChainState:

@@ -7,7 +7,7 @@ while.
 
 The methods follow `peers.steering` and `peers.watchdog`. A request that gets no response keeps a
 node from choosing until it is overdue or times out, while its watchdog goes on. Requests to peers
-time out one after the other here, although a plugin overlaps some of them.
+overlap only in a long search here, although a plugin overlaps some others too.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from gpustack_delivery.decisions.chain.state import (
     Neighbour,
     Sources,
 )
+from gpustack_delivery.peers.client import AT_ONCE
 from gpustack_delivery.peers.steering import LONGEST_POLL_SECONDS, LOOKUP_SECONDS
 from gpustack_delivery.peers.tokens import CACHE_TTL_SECONDS
 from gpustack_delivery.peers.watchdog import RECHECK_SECONDS
@@ -201,9 +202,23 @@ class Fleet(Network):
         if not (dispensable or other.name in node.heard_from):
             return False
         if other.name not in node.silent_since:
-            node.silent_since[other.name] = self.now
+            for name in (other.name, *self._asked_with(node, other)):
+                node.silent_since[name] = self.now
             self._block(node, wait_seconds + _OVERDUE_SECONDS)
         return self.now < node.silent_since[other.name] + _PEER_TIMEOUT_SECONDS
+
+    def _asked_with(self, node: Node, other: Node) -> list[str]:
+        """Return the unresponsive nodes whose requests overlap one to `other` in a long search."""
+        rest = node.others[max(AT_ONCE, node.position) :]
+        if other.name not in rest or not node.asked.issuperset(node.others[:AT_ONCE]):
+            return []
+        return [
+            name
+            for name in rest[rest.index(other.name) + 1 :]
+            if name not in node.silent_since
+            and node.skipped.get(name, 0) <= self.now
+            and self._way_between(node, self._by_name[name]) in SILENT
+        ][: AT_ONCE - 1]
 
     def _peers_lack_api_server(self, node: Node) -> bool:
         times = node.refused_at.values()
@@ -292,8 +307,7 @@ class Fleet(Network):
         helpers = node.state.sharing.helpers
         for share, name in [(None, followed)] if followed else helpers.items():
             source = self._by_name[name]
-            wait_seconds = max(node.period_ends_at - self.now, 0) if followed else 0
-            if self._is_silent(node, source, min(wait_seconds, LONGEST_POLL_SECONDS)):
+            if self._is_silent(node, source, LONGEST_POLL_SECONDS):
                 continue
             if not self._answers(node, source):
                 node.must_choose = True

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -117,8 +118,10 @@ def with_late_joins(fleet: Fleet, count: int) -> None:
         node.starts_at = fleet.random.uniform(0, 30)
 
 
-def test_each_node_that_dies_silently_adds_a_few_seconds() -> None:
-    fleet = Fleet(5, COUNT, SECONDS)
+@pytest.mark.parametrize("seed", [2, 5])
+def test_each_node_that_dies_silently_adds_a_few_seconds(seed: int) -> None:
+    """With seed 2, the root's successor dies eight seconds after it; that once cost 350 seconds."""
+    fleet = Fleet(seed, COUNT, SECONDS)
     with_deaths(fleet)
     assert fleet.run(fleet.nodes) <= CHAIN + 12 * 3.5
     assert fleet.copies <= 1.2
@@ -394,6 +397,16 @@ def test_a_node_joins_the_end_of_a_chain_unless_the_end_is_far_behind(end_bytes,
         now=10,
     )
     assert choose(ChainState(0), chain).sources == Sources(followed)
+
+
+@pytest.mark.parametrize(("silent", "asked"), [(False, {"root"}), (True, {"root", "b", "c"})])
+def test_the_search_for_another_leader_overlaps_a_silent_roots_timeout(silent, asked):
+    root = Neighbour("root", precedes=True, silent=silent, held_bytes=100, is_root=True)
+    seen = facts(root, Neighbour("b", precedes=False), Neighbour("c", precedes=False))
+    see = Mock(side_effect=seen.see)
+    state = choose(ChainState(0, sources=Sources("root")), replace(seen, see=see))
+    assert state.sources == Sources("root")
+    assert {call.args[0] for call in see.call_args_list} == asked
 
 
 def test_nodes_spread_evenly_over_neighbours_and_ready_nodes() -> None:

@@ -1,0 +1,38 @@
+"""Tests how many nodes a search asks for their progress at a time."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from emulator.clock import ManualClock
+from gpustack_delivery.decisions.chain.order import rank
+from gpustack_delivery.download.cancellation import Cancellation
+from gpustack_delivery.peers.messages import PeerProgress, Roster
+from gpustack_delivery.peers.neighbours import Neighbours
+from gpustack_delivery.peers.reports import Reports
+from tests.unit.peers.harness import MANIFEST
+
+CHAIN = sorted((f"node-{n}" for n in range(41)), key=lambda name: rank(MANIFEST.digest, name))
+
+
+@pytest.mark.parametrize(
+    ("position", "batches"),
+    [(0, [1, 1, 2, 4, 32]), (20, [1, 1, 2, 4, 8, 8, 16]), (40, [1, 1, 2, 4, 8, 8, 8, 8])],
+)
+def test_a_search_that_has_passed_all_preceding_nodes_asks_the_rest_together(
+    monkeypatch, position, batches
+):
+    """Each batch with a dead node takes a second, in which a chain without a root stands still."""
+    ask = Mock(side_effect=lambda nodes, *_: dict.fromkeys(nodes, PeerProgress(0)))
+    monkeypatch.setattr(Reports, "ask", ask)
+    directory = Mock(own_node=CHAIN[position], api_failures=0)
+    directory.in_cooldown.return_value = False
+    directory.look_up.return_value = Roster(
+        urls={node: node for node in CHAIN}, downloading=dict.fromkeys(CHAIN, 0)
+    )
+    neighbours = Neighbours(directory, Mock(), ManualClock(), MANIFEST.digest, Cancellation())
+    neighbours.look_up()
+    assert all(neighbours.see(node, Mock(manifest=MANIFEST)) for node in neighbours.others)
+    assert [len(call.args[0]) for call in ask.call_args_list] == batches
