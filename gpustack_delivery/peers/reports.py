@@ -4,9 +4,9 @@ A node that has died responds to nothing, and the request for its progress takes
 time out. A node that merely lacks CPU can be late by seconds too, so nobody can be blamed sooner.
 But the whole chain stands still while its downstream peer waits.
 
-A node that has reported before therefore gets only one second, or two to answer a long poll. After
-that it is *silent*: the rules see its previous report, marked as such, and can read from another
-node. Meanwhile a second request runs in the background, and either ends the silence or fails.
+A node that has reported before therefore gets only about one second more than it was asked to wait.
+After that it is *silent*: the rules see its previous report, marked as such, and can read from
+another node. Meanwhile a second request runs in the background, and ends the silence or fails.
 
 A node that has never reported gets the whole timeout, unless the caller can do without it. It is
 then silent after a second too, and the rules do not see it.
@@ -92,13 +92,14 @@ class Reports:
     def _seconds_until_overdue(self, wanted: ProgressRequest) -> float:
         """Return how long a response may take.
 
-        A poll is cut short at the end of a period. It still gets a full poll's time, or chance
-        would decide whether a node that pauses loses its place, which disturbs the whole chain.
+        A poll is cut short when the node is due to choose its sources again. It may still take two
+        seconds, or chance would decide whether a peer that pauses loses its place in the chain.
+        A root cannot wait that long for one helper, because its polls renew the others' leases.
         """
         overdue_seconds = self._client.overdue_seconds
-        if not wanted.wait_seconds:
-            return overdue_seconds
-        return max(wanted.wait_seconds, overdue_seconds) + overdue_seconds
+        if wanted.wait_seconds and wanted.lease is None:
+            return max(wanted.wait_seconds, overdue_seconds) + overdue_seconds
+        return wanted.wait_seconds + overdue_seconds
 
     def _remember(self, node: str, outcome: Outcome) -> Outcome:
         if isinstance(outcome, PeerProgress):

@@ -115,13 +115,14 @@ def _in_chain(state: ChainState, facts: ChainFacts) -> ChainState:
 
 
 def _search_in_advance(state: ChainState, facts: ChainFacts) -> None:
-    """Ask the nodes that this one will have to search if the silent root turns out to be dead.
+    """Send the requests of the search that follows if a silent root turns out to be dead.
 
-    The whole chain stands still until that search ends, and other dead nodes prolong it. Their
-    delays now overlap the root's timeout, and do not use up every node's stall budget after it.
+    The chain stands still until that search ends, and each dead node in it takes a second to fall
+    silent. Spending those seconds during the root's timeout spares every node's stall budget. The
+    price is that a root which has only paused is not polled until the search ends.
     """
-    for other in _others(state, facts):
-        if not other.silent and _leads(other, state, facts):
+    for other in _leaders(state, facts, lost_source=True):
+        if not other.silent:
             return
 
 
@@ -177,6 +178,11 @@ def _leader(state: ChainState, facts: ChainFacts) -> Neighbour | None:
     if source and state.sources.branch and _leads(source, state, facts):
         return source
     lost_source = source is None and bool(state.sources.followed)
+    return next(_leaders(state, facts, lost_source=lost_source), None)
+
+
+def _leaders(state: ChainState, facts: ChainFacts, *, lost_source: bool) -> Iterator[Neighbour]:
+    """Search the other nodes, and yield those that this one could follow or wait for."""
     for other in _others(state, facts):
         if not _leads(other, state, facts):
             continue
@@ -184,8 +190,7 @@ def _leader(state: ChainState, facts: ChainFacts) -> Neighbour | None:
         # and a node that joined late may precede this one in the order.
         may_be_below = not other.precedes or (lost_source and not other.has_new_bytes)
         if not (may_be_below and _is_in_own_chain(other, state, facts)):
-            return other
-    return None
+            yield other
 
 
 def _choose_upstream(source: Neighbour, state: ChainState, facts: ChainFacts) -> ChainState:

@@ -13,9 +13,11 @@ overlap only in a long search here, although a plugin overlaps some others too.
 from __future__ import annotations
 
 import random
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property, lru_cache
-from math import inf
+from itertools import islice
+from math import ceil, inf
 from operator import gt, sub
 from typing import Final
 
@@ -192,8 +194,13 @@ class Fleet(Network):
             self._block(node, max(since + _PEER_TIMEOUT_SECONDS - self.now, 0))
         return False
 
-    def _is_silent(self, node: Node, other: Node, wait_seconds: float = 0) -> bool:
-        """Query a peer, and return whether its response is overdue; see `peers.reports`."""
+    def _is_silent(
+        self, node: Node, other: Node, wait_seconds: float = 0, batch: Iterable[str] = ()
+    ) -> bool:
+        """Query a peer, and return whether its response is overdue; see `peers.reports`.
+
+        If it is, the unresponsive nodes of `batch` fall silent at the same time.
+        """
         if node.skipped.get(other.name, 0) > self.now:
             return False
         if self._way_between(node, other) not in SILENT:
@@ -202,23 +209,21 @@ class Fleet(Network):
         if not (dispensable or other.name in node.heard_from):
             return False
         if other.name not in node.silent_since:
-            for name in (other.name, *self._asked_with(node, other)):
-                node.silent_since[name] = self.now
+            node.silent_since |= dict.fromkeys([other.name, *batch], self.now)
             self._block(node, wait_seconds + _OVERDUE_SECONDS)
         return self.now < node.silent_since[other.name] + _PEER_TIMEOUT_SECONDS
 
-    def _asked_with(self, node: Node, other: Node) -> list[str]:
-        """Return the unresponsive nodes whose requests overlap one to `other` in a long search."""
-        rest = node.others[max(AT_ONCE, node.position) :]
-        if other.name not in rest or not node.asked.issuperset(node.others[:AT_ONCE]):
-            return []
-        return [
-            name
-            for name in rest[rest.index(other.name) + 1 :]
-            if name not in node.silent_since
-            and node.skipped.get(name, 0) <= self.now
-            and self._way_between(node, self._by_name[name]) in SILENT
-        ][: AT_ONCE - 1]
+    def _asked_with(self, node: Node, name: str, seen: set[str]) -> Iterator[str]:
+        """Yield the unresponsive nodes in the last batch of a search; see `peers.neighbours`."""
+        start = max(ceil(node.position / AT_ONCE), 1) * AT_ONCE
+        if name not in node.others[start:]:
+            return
+        index = node.others.index(name)
+        if seen.issuperset([*node.others[:AT_ONCE], node.others[index - 1]]):
+            for later in node.others[index + 1 :]:
+                is_new = later not in node.silent_since and node.skipped.get(later, 0) <= self.now
+                if is_new and self._way_between(node, self._by_name[later]) in SILENT:
+                    yield later
 
     def _peers_lack_api_server(self, node: Node) -> bool:
         times = node.refused_at.values()
@@ -307,7 +312,7 @@ class Fleet(Network):
         helpers = node.state.sharing.helpers
         for share, name in [(None, followed)] if followed else helpers.items():
             source = self._by_name[name]
-            if self._is_silent(node, source, LONGEST_POLL_SECONDS):
+            if self._is_silent(node, source, LONGEST_POLL_SECONDS if followed else 0):
                 continue
             if not self._answers(node, source):
                 node.must_choose = True
@@ -340,10 +345,14 @@ class Fleet(Network):
         return node.downstream.node, node.downstream.last
 
     def _facts(self, node: Node) -> ChainFacts:
+        seen = set()
+
         def see(name: str) -> Neighbour | None:
             node.asked.add(name)
+            seen.add(name)
             other = self._by_name[name]
-            silent = self._is_silent(node, other)
+            batch = islice(self._asked_with(node, name, seen), AT_ONCE - 1)
+            silent = self._is_silent(node, other, batch=batch)
             has_report = name in node.heard_from if silent else self._answers(node, other)
             if not has_report:
                 return None
