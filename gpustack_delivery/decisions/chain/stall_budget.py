@@ -50,6 +50,7 @@ _PROMPT_SECONDS: Final = 2.0  # a confirmation that takes longer shows an outage
 _FINISH_SECONDS: Final = 24.0  # a download that will end having lost less needs no origin fallback
 _THROTTLED_PART: Final = 1 / 12  # a source that passes on less of what it receives is crawling
 _CROWDED_PART: Final = 0.7  # more than the half that each of two readers gets
+_AFTERMATH_SECONDS: Final = 30.0  # by then a chain has settled after a failure
 _SECONDS_PER_MEASURING_NODE: Final = 150.0
 _REMEASURE_SECONDS: Final = 600.0
 
@@ -77,7 +78,8 @@ class Observation:
         at_origin: whether the node reads from the origin, and so does not depend on peers.
         has_source: whether it reads from a peer that has responded recently.
         source_stalled: what the followed node reports; see `report`.
-        peer_failed: whether a peer has failed, and has not responded since.
+        peer_failed_at: when a peer last failed, or None if all have responded since. Only a
+            timeout recedes into the past; a peer that has failed otherwise counts as failing now.
         held_up: whether the download waits for this node's own disk, streams or bandwidth limit.
         position: how many downloading nodes precede this one.
         confirmed_at: when the latest successful check of the API server and the origin began.
@@ -91,7 +93,7 @@ class Observation:
     at_origin: bool = False
     has_source: bool = False
     source_stalled: bool | None = None
-    peer_failed: bool = False
+    peer_failed_at: float | None = None
     held_up: bool = False
     position: int = 0
     confirmed_at: float = -inf
@@ -315,7 +317,11 @@ def _is_crowded(budget: StallBudget) -> bool:
     """Return whether the remaining peers seem overloaded with readers after a peer has failed."""
     first = budget.window[0]
     seen = budget.window[-1]
-    if not seen.peer_failed or seen.missing_bytes <= first.unoffered_bytes:
+    if seen.peer_failed_at is None or seen.missing_bytes <= first.unoffered_bytes:
+        return False
+    # A dead node never responds again, but it does not explain crowding that begins much later.
+    is_new = not (budget.stall or budget.origin_speed)
+    if is_new and seen.now - seen.peer_failed_at > _AFTERMATH_SECONDS:
         return False
     # On its way to the end of the chain, a node shares each uplink even if no peer has failed.
     if _has_moved_down(budget):

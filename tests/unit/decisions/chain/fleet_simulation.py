@@ -185,6 +185,7 @@ class Fleet(Network):
             node.heard_from.add(other.name)
             return True
         node.failing.add(other.name)
+        node.failed_at[other.name] = self.now if way in SILENT else inf
         node.heard_from.discard(other.name)
         if way is Way.ERROR:
             node.refused_at[other.name] = self.now
@@ -437,6 +438,7 @@ class Fleet(Network):
         (heard_at, stalled), peers = node.heard, self._peers(node)
         heard = bool(peers) and self.now - heard_at <= stall_budget.WINDOW_SECONDS
         backlog = max((sum(beyond(one, node.offsets)) for one in peers.values()), default=0)
+        failed_at = (min(node.failed_at[name], self.now) for name in node.failing)
         return Observation(
             now=self.now,
             began_at=node.starts_at,
@@ -446,7 +448,7 @@ class Fleet(Network):
             at_origin=node.in_use[0].origin and any(self._from_origin(node)),
             has_source=heard or backlog > 0,
             source_stalled=stalled if heard else None,
-            peer_failed=bool(node.failing),
+            peer_failed_at=max(failed_at, default=None),
             position=node.position,
             confirmed_at=node.confirmed_at,
         )

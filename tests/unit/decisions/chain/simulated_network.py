@@ -67,6 +67,7 @@ class Node:
     lookup_failed: bool = False
     api_failed: bool = False
     failing: set[str] = field(default_factory=set)
+    failed_at: dict[str, float] = field(default_factory=dict)
     source_is_slow: bool = False
     heard_from: set[str] = field(default_factory=set)
     silent_since: dict[str, float] = field(default_factory=dict)

@@ -36,7 +36,7 @@ def test_lost_time_is_not_counted_twice_while_a_chain_recovers():
         assert budget.lost_seconds + (budget.stall.seconds if budget.stall else 0) <= now
 
 
-def _causes(received_mb, offered_mb):
+def _causes(received_mb, offered_mb, peer_failed_at=None):
     """Return why a node stalls, given the MB that it and its source peer have at each second."""
     budget = StallBudget()
     causes = set()
@@ -49,6 +49,7 @@ def _causes(received_mb, offered_mb):
             backlog_bytes=max(offered - received, 0) * 10**6,
             has_source=True,
             source_stalled=False,
+            peer_failed_at=peer_failed_at,
             position=3,
             confirmed_at=now,
         )
@@ -60,6 +61,11 @@ def _causes(received_mb, offered_mb):
 
 def test_a_source_on_a_slow_network_may_serve_two_readers():
     assert _causes(range(0, 60, 6), range(0, 120, 12)) == set()
+
+
+@pytest.mark.parametrize(("failed_at", "causes"), [(-10, {Cause.CROWDED}), (-40, set())])
+def test_a_shared_uplink_is_blamed_only_on_a_recent_death(failed_at, causes):
+    assert _causes(range(0, 120, 12), range(0, 240, 24), failed_at) == causes
 
 
 def test_a_source_that_passes_on_a_quarter_is_blamed():
