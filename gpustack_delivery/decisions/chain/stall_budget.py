@@ -79,7 +79,7 @@ class Observation:
         has_source: whether it reads from a peer that has responded recently.
         source_stalled: what the followed node reports; see `report`.
         peer_failed_at: when a peer last failed, or None if all have responded since. Only a
-            timeout recedes into the past; a peer that has failed otherwise counts as failing now.
+            progress or listing request that has timed out is dated; other failures count as `now`.
         held_up: whether the download waits for this node's own disk, streams or bandwidth limit.
         position: how many downloading nodes precede this one.
         confirmed_at: when the latest successful check of the API server and the origin began.
@@ -149,6 +149,7 @@ class StallBudget:
             so.
         source_speed: the highest speed at which the peers' offer has grown, or 0.
         relies_on_source: whether the node reads from a peer, and has no stall of its own.
+        was_crowded: whether `Cause.CROWDED` has been observed since the last fallback.
     """
 
     window: tuple[Observation, ...] = ()
@@ -159,6 +160,7 @@ class StallBudget:
     stall: Stall | None = None
     fallback: OriginFallback | None = None
     origin_slow_until: float = inf
+    was_crowded: bool = False
 
 
 def observe(budget: StallBudget, seen: Observation) -> StallBudget:
@@ -183,7 +185,11 @@ def _update_stall(budget: StallBudget) -> StallBudget:
     """Begin, extend or end a stall according to the last `WINDOW_SECONDS`."""
     seen = budget.window[-1]
     cause = _cause(budget)
-    budget = replace(budget, relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE})
+    budget = replace(
+        budget,
+        relies_on_source=cause not in {Cause.NO_SOURCE, Cause.SOURCE},
+        was_crowded=budget.was_crowded or cause is Cause.CROWDED,
+    )
     stall = budget.stall
     if stall and not _goes_on(stall, cause):
         budget = _end_stall(budget)
@@ -320,7 +326,8 @@ def _is_crowded(budget: StallBudget) -> bool:
     if seen.peer_failed_at is None or seen.missing_bytes <= first.unoffered_bytes:
         return False
     # A dead node never responds again, but it does not explain crowding that begins much later.
-    is_new = not (budget.stall or budget.origin_speed)
+    # Crowding that it has caused may return, and so may the stall that led to an origin fallback.
+    is_new = not (budget.was_crowded or budget.origin_speed)
     if is_new and seen.now - seen.peer_failed_at > _AFTERMATH_SECONDS:
         return False
     # On its way to the end of the chain, a node shares each uplink even if no peer has failed.

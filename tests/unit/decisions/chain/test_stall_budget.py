@@ -68,6 +68,29 @@ def test_a_shared_uplink_is_blamed_only_on_a_recent_death(failed_at, causes):
     assert _causes(range(0, 120, 12), range(0, 240, 24), failed_at) == causes
 
 
+def test_crowding_that_follows_a_death_is_still_counted_after_a_short_relief():
+    budget = StallBudget()
+    received = 0
+    for now, speed in enumerate([24] * 20 + [12] * 10 + [24] * 3 + [12] * 20):
+        received += speed * 10**6
+        seen = Observation(
+            now,
+            began_at=0,
+            received_bytes=received,
+            missing_bytes=100 * SIZE - received,
+            backlog_bytes=24 * 10**6 * (now + 1) - received,
+            has_source=True,
+            source_stalled=False,
+            peer_failed_at=0,
+            confirmed_at=now,
+        )
+        budget = observe(budget, seen)
+        if budget.fallback:
+            break
+    assert budget.fallback.cause is Cause.CROWDED
+    assert budget.fallback.began_at > 33
+
+
 def test_a_source_that_passes_on_a_quarter_is_blamed():
     assert _causes(range(0, 30, 3), range(0, 120, 12)) == {Cause.SOURCE}
 
