@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from gpustack_delivery.decisions.chain.order import rank
 from spec_tests.targets.loopback import free_port
+from tests.performance import free_memory
 from tests.performance.bench import Bench
 from tests.performance.contenders import snapshot
 from tests.performance.downloads import empty
@@ -93,7 +94,7 @@ def _at_once(bench: Bench) -> dict[int, _Run]:
             bench.log(f"fleet: nodes at once: {count}")
             plugins = testbed.plugins[:count]
             model = serve_scenario(testbed, _MODEL, folder / f"for-{count}", bench.scale)
-            ours = measure(testbed, partial(deliver, plugins, model))
+            ours = measure(testbed, partial(deliver_on_kept_memory, plugins, model))
             theirs: tuple[float, ...] = ()
             if bench.other_tools:
                 theirs = _baseline(bench, testbed, _names(plugins), model, network)
@@ -149,7 +150,7 @@ def _baseline(
 
 def _from_peers(testbed: Testbed, plugins: Sequence[PluginProcess], model: ServedModel) -> float:
     """Return the seconds to deliver a model that other nodes have."""
-    seconds, from_hub = measure(testbed, partial(deliver, plugins, model))
+    seconds, from_hub = measure(testbed, partial(deliver_on_kept_memory, plugins, model))
     assert from_hub < 1, "a node downloaded from the hub instead of its peers"
     return seconds
 
@@ -235,6 +236,12 @@ def deliver(plugins: Sequence[PluginProcess], model: ServedModel) -> float:
     for plugin, call in zip(plugins, calls, strict=True):
         plugin.unmount(call)
     return seconds
+
+
+def deliver_on_kept_memory(plugins: Sequence[PluginProcess], model: ServedModel) -> float:
+    """Like `deliver`, but first provide the memory, whose first use would cost a VM much CPU."""
+    with free_memory.kept(len(plugins) * model.source.size_bytes):
+        return deliver(plugins, model)
 
 
 def _snapshots(nodes: Sequence[str], model: ServedModel, network: Links, folder: Path) -> float:

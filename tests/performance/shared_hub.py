@@ -7,10 +7,9 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from spec_tests.targets.loopback import free_port
-from tests.performance import free_memory
 from tests.performance.bench import Bench
 from tests.performance.builds import SETTINGS_STREAMS
-from tests.performance.fleet import deliver, warm_up
+from tests.performance.fleet import deliver_on_kept_memory, warm_up
 from tests.performance.links import links
 from tests.performance.paced import limit_connections
 from tests.performance.rows import MeasuredRow, Row
@@ -73,11 +72,10 @@ def _limited(bench: Bench, case: _Case) -> list[MeasuredRow]:
             port = urlsplit(testbed.world.hub.content_url).port
             limit_connections(port, _CONNECTION_BYTES_PER_SECOND)
         warm_up(testbed, folder)
-        free_memory.touch(len(testbed.plugins) * model.source.size_bytes)
         before = network.sent_by_hub()
-        seconds = deliver(testbed.plugins, model)
+        seconds = deliver_on_kept_memory(testbed.plugins, model)
         sent_mib = (network.sent_by_hub() - before) / MIB
-        alone_seconds = deliver(testbed.plugins[:1], twin)
+        alone_seconds = deliver_on_kept_memory(testbed.plugins[:1], twin)
     together = Row(name, "s", "one node", at_most=case.at_most, tracked=True)
     sent = Row(f"{name}: sent by the hub", "MiB", "the model's size", at_most=1.1)
     return [
