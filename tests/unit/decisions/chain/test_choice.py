@@ -120,7 +120,7 @@ def with_late_joins(fleet: Fleet, count: int) -> None:
 
 @pytest.mark.parametrize("seed", [2, 5])
 def test_each_node_that_dies_silently_adds_a_few_seconds(seed: int) -> None:
-    """With seed 2, the root's successor dies eight seconds after it, which tests the stall budget."""
+    """With seed 2, the root's successor dies eight seconds after it."""
     fleet = Fleet(seed, COUNT, SECONDS)
     with_deaths(fleet)
     assert fleet.run(fleet.nodes) <= CHAIN + 12 * 3.5
