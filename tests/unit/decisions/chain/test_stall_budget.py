@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import accumulate
 from math import inf
 
 import pytest
@@ -36,16 +37,15 @@ def test_lost_time_is_not_counted_twice_while_a_chain_recovers():
         assert budget.lost_seconds + (budget.stall.seconds if budget.stall else 0) <= now
 
 
-def _causes(received_mb, offered_mb, peer_failed_at=None):
-    """Return why a node stalls, given the MB that it and its source peer have at each second."""
+def _budgets(received_mb, offered_mb, peer_failed_at=None, size=3 * SIZE):
+    """Yield a node's stall budget, given the MB that it and its source peer have at each second."""
     budget = StallBudget()
-    causes = set()
     for now, (received, offered) in enumerate(zip(received_mb, offered_mb, strict=True)):
         seen = Observation(
             now,
             began_at=0,
             received_bytes=received * 10**6,
-            missing_bytes=3 * SIZE - received * 10**6,
+            missing_bytes=size - received * 10**6,
             backlog_bytes=max(offered - received, 0) * 10**6,
             has_source=True,
             source_stalled=False,
@@ -54,9 +54,11 @@ def _causes(received_mb, offered_mb, peer_failed_at=None):
             confirmed_at=now,
         )
         budget = observe(budget, seen)
-        if budget.stall:
-            causes.add(budget.stall.cause)
-    return causes
+        yield budget
+
+
+def _causes(*history):
+    return {budget.stall.cause for budget in _budgets(*history) if budget.stall}
 
 
 def test_a_source_on_a_slow_network_may_serve_two_readers():
@@ -69,24 +71,10 @@ def test_a_shared_uplink_is_blamed_only_on_a_recent_death(failed_at, causes):
 
 
 def test_crowding_that_follows_a_death_is_still_counted_after_a_short_relief():
-    budget = StallBudget()
-    received = 0
-    for now, speed in enumerate([24] * 20 + [12] * 10 + [24] * 3 + [12] * 20):
-        received += speed * 10**6
-        seen = Observation(
-            now,
-            began_at=0,
-            received_bytes=received,
-            missing_bytes=100 * SIZE - received,
-            backlog_bytes=24 * 10**6 * (now + 1) - received,
-            has_source=True,
-            source_stalled=False,
-            peer_failed_at=0,
-            confirmed_at=now,
-        )
-        budget = observe(budget, seen)
-        if budget.fallback:
-            break
+    received = accumulate([24] * 20 + [12] * 10 + [24] * 3 + [12] * 20)
+    offered = accumulate([24] * 53)
+    budgets = _budgets(received, offered, peer_failed_at=0, size=100 * SIZE)
+    budget = next(budget for budget in budgets if budget.fallback)
     assert budget.fallback.cause is Cause.CROWDED
     assert budget.fallback.began_at > 33
 
