@@ -19,6 +19,7 @@ from tests.performance.testbed import MIB, start_testbed
 _NODE_BYTES_PER_SECOND: Final = 3 * MIB
 _CONNECTION_BYTES_PER_SECOND: Final = 384 << 10
 _LINK_BITS_PER_SECOND: Final = 2_000_000_000
+_MOST_COPIES: Final = 1.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,22 +28,24 @@ class _Case:
 
     Args:
         each: what the hub limits.
-        at_most: the limit on the ratio of four nodes' time to one node's.
+        at_most: the limit on the ratio of four nodes' time to one node's. None if the CPU decides
+            the result, so that only a comparison with an earlier release can fail.
         streams: the nodes' ceiling, or 0 for the build's own.
     """
 
     each: str
     file_mib: int
-    at_most: float
+    at_most: float | None
     streams: int = 0
 
 
 _CASES: Final = (
     _Case("node", 20, at_most=0.5),
     _Case("connection", 20, at_most=0.5, streams=SETTINGS_STREAMS),
-    # With the chart's 64 streams, four plugins hash and write 384 MiB a second. Two cores cannot,
-    # so the CPU decides how far below this limit they stay.
-    _Case("connection", 160, at_most=0.8),
+    # The nodes' windows have to grow, and four plugins still leave one of two cores idle.
+    _Case("connection", 60, at_most=0.6, streams=24),
+    # With the chart's 64 streams, they would hash and write 384 MiB a second. Two cores cannot.
+    _Case("connection", 160, at_most=None),
 )
 
 
@@ -77,7 +80,8 @@ def _limited(bench: Bench, case: _Case) -> list[MeasuredRow]:
         sent_mib = (network.sent_by_hub() - before) / MIB
         alone_seconds = deliver_on_kept_memory(testbed.plugins[:1], twin)
     together = Row(name, "s", "one node", at_most=case.at_most, tracked=True)
-    sent = Row(f"{name}: sent by the hub", "MiB", "the model's size", at_most=1.1)
+    most_copies = None if case.at_most is None else _MOST_COPIES
+    sent = Row(f"{name}: sent by the hub", "MiB", "the model's size", at_most=most_copies)
     return [
         Row(f"one node, {limit}", "s", tracked=True).median_of([alone_seconds]),
         together.compare([seconds], [alone_seconds]),
