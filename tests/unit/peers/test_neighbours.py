@@ -11,6 +11,7 @@ from gpustack_delivery.decisions.chain.order import rank
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.net.transport import TooSlowError
+from gpustack_delivery.peers.client import PeerRefusalError
 from gpustack_delivery.peers.messages import PeerProgress, Roster
 from gpustack_delivery.peers.neighbours import Neighbours
 from gpustack_delivery.peers.reports import Reports
@@ -56,3 +57,17 @@ def test_only_a_timeout_recedes_into_the_past(monkeypatch, cause, age):
     assert neighbours.last_failed_at(later) is None
     neighbours.see(CHAIN[0], Mock(manifest=MANIFEST))
     assert neighbours.last_failed_at(later) == later - age
+
+
+@pytest.mark.parametrize("answer", [PeerProgress(0), PeerRefusalError(404), PeerRefusalError(410)])
+def test_any_answer_ends_a_failure(monkeypatch, answer):
+    """A restarted plugin has no download. It must not excuse an origin fallback for ever."""
+    outcomes = iter([UnreachableError("the peer has failed"), answer])
+    monkeypatch.setattr(Reports, "ask", lambda _, nodes, *__: dict.fromkeys(nodes, next(outcomes)))
+    clock = ManualClock()
+    neighbours = neighbours_at(1, clock)
+    neighbours.see(CHAIN[0], Mock(manifest=MANIFEST))
+    assert neighbours.failing == {CHAIN[0]}
+    clock.advance(10)
+    neighbours.see(CHAIN[0], Mock(manifest=MANIFEST))
+    assert not neighbours.failing
