@@ -22,7 +22,7 @@ SCALE: Final = "scale"
 TABLES: Final = {
     "xet": ("xet, 4 shards", "xet, 14 shards", "xet, one file", "xet, slow disk"),
     "far": ("far shards", "far file", "far wide", "far disk", "trickle", "bucket"),
-    "large nodes": tuple(f"large nodes, {part}" for part in ("hub", "line", "one file", "GIL")),
+    "large nodes": tuple(f"large nodes, {part}" for part in ("hub", "chain", "one file", "GIL")),
     "fleets": ("fleet", "fleet shapes", "shared hub", "uneven", "network faults"),
     "large fleets": ("many nodes", "slow node", "cloud fleets", "lookups"),
     "loopback": (
@@ -63,7 +63,7 @@ _TITLES: Final = {
     "trickle": "Beside a very slow download",
     "bucket": "An S3 bucket",
     "large nodes, hub": "More streams from the source",
-    "large nodes, line": "More streams between peers",
+    "large nodes, chain": "More streams between peers",
     "large nodes, one file": "One file between peers",
     "large nodes, GIL": "Python's global interpreter lock",
     "fleet": "Nodes that start together",

@@ -85,7 +85,7 @@ MEASUREMENTS: Mapping[str, Measurement] = {
     "lookups": large_fleets.lookups,
     "bucket": buckets.from_minio,
     "large nodes, hub": large_nodes.from_a_bucket,
-    "large nodes, line": large_nodes.along_a_chain,
+    "large nodes, chain": large_nodes.along_a_chain,
     "large nodes, one file": large_nodes.one_file,
     "large nodes, GIL": large_nodes.interpreter,
     "revision": revisions.second,

@@ -112,7 +112,7 @@ def along_a_chain(bench: Bench) -> list[MeasuredRow]:
         OURS: partial(seconds, bench.build.with_values(_VALUES)),
         without_chart: partial(seconds, Build(bench.build.checkout, SETTINGS_STREAMS, {})),
     }
-    runs = replace(bench, rounds=1).compare("large nodes, line", sides)
+    runs = replace(bench, rounds=1).compare("large nodes, chain", sides)
     name = f"{_SHARDS.name} on 3 nodes, {rate >> 10} KiB/s a connection"
     return [Row(name, "s", without_chart, at_most=0.33, tracked=True).compare(*runs.values())]
 
