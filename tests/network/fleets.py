@@ -96,6 +96,9 @@ def outcome(fleet: Fleet) -> Outcome:
     )
 
 
+ERRATIC: Final = "32 uneven and late nodes of which three die, 140 GB"
+"""The fleet in which a death sometimes leaves a node at the origin, which costs up to one copy."""
+
 LIMITS: Final = {
     "8 uneven nodes, 140 GB": (CloudFleet(8, 140, uneven=True), Outcome(0.75, 1.1, 1.15)),
     "32 uneven nodes, 16 GB": (CloudFleet(32, 16, uneven=True), Outcome(1.25, 1.25, 1.15)),
@@ -104,7 +107,7 @@ LIMITS: Final = {
         Outcome(0.6, 1, 1.15),
     ),
     "32 nodes of which six die, 140 GB": (CloudFleet(32, 140, deaths=6), Outcome(0.45, 0.45, 1.2)),
-    "32 uneven and late nodes of which three die, 140 GB": (
+    ERRATIC: (
         CloudFleet(32, 140, uneven=True, start_seconds=120, deaths=3),
         Outcome(0.9, 1.1, 1.3),
     ),
