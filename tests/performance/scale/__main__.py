@@ -36,7 +36,9 @@ STEP_SECONDS: Final = 600.0
 QUANTILE: Final = 0.99
 
 PEAK_MIB: Final = 400.0
-CPU_GROWTH: Final = 11.0
+GROWTH: Final = 11.0
+SETTING_CPU_GROWTH: Final = 14.0
+"""A Setting takes two requests for each node, and each costs up to a fifth more among many."""
 NODE_GROWTH: Final = 3.0
 
 
@@ -138,20 +140,19 @@ def size_limits(large: ScaleResult) -> list[Limit]:
 
 
 def growth_limits(large: ScaleResult, small: ScaleResult) -> list[Limit]:
-    """Return how CPU time grows from the small cluster to the large one, with the limits."""
+    """Return how the work grows from the small cluster to the large one, with the limits."""
     scale = large.nodes / small.nodes
 
     def growth(name: str) -> float:
         return large.costs[name].cpu_seconds / max(small.costs[name].cpu_seconds, 0.01)
 
+    requests = large.costs[SETTING].total / small.costs[SETTING].total
     times = f"{scale:.0f} times the nodes"
     return [
-        Limit(f"CPU of a Setting, {times}", growth(SETTING), CPU_GROWTH * scale / 10),
+        Limit(f"requests of a Setting, {times}", requests, GROWTH * scale / 10),
+        Limit(f"CPU of a Setting, {times}", growth(SETTING), SETTING_CPU_GROWTH * scale / 10),
         Limit(f"CPU of a change of {CHANGES} nodes, {times}", growth(TOUCHED), NODE_GROWTH),
-        *(
-            Limit(f"CPU of {one}, {times}", growth(one), CPU_GROWTH * scale / 10)
-            for one in COMMANDS
-        ),
+        *(Limit(f"CPU of {one}, {times}", growth(one), GROWTH * scale / 10) for one in COMMANDS),
     ]
 
 
