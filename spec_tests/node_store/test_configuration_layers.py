@@ -127,7 +127,6 @@ def test_a_field_that_no_layer_sets_is_removed(world: World) -> None:
     """Someone writes a proxy into a node's spec, and then a Setting changes. Within a minute the
     spec is the merge of the layers again, which has no proxy.
     """
-    first_thresholds(world)
     proxy = {"httpsProxy": "http://proxy.example:3128"}
     with may_be_refused() as admission:
         world.api.modify(
