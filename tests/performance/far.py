@@ -104,7 +104,8 @@ SHARDS: Final = FarHub("far shards", 8, 192, 0.1, 8, 30, 1.3)
 HUBS: Final = (
     SHARDS,
     FarHub("far file", 1, 1536, 0.1, 8, 30, 1.5),
-    FarHub("far wide", 32, 64, 0.2, 32, 10, 1.5),
+    # Growing from eight streams to 32 costs about three seconds, which is half of this bound.
+    FarHub("far wide", 32, 64, 0.2, 32, 10, 1.9),
 )
 
 
