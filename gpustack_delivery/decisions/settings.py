@@ -55,7 +55,7 @@ class Setting(Generic[_Value]):
             An edit to such a value is rejected, but a stored one applies and is reported.
         node_field: the attribute of `NodeStoreSpec` that carries the value to the nodes, as a
             dotted path. The value must then be a text, a whole number or a switch.
-        pool_field: the attribute of a ModelStore's spec that overrides the value.
+        pool_field: the attribute of a ModelStore's spec with which `merge` overrides the value.
         kind: the kind of source whose endpoints it names.
     """
 
@@ -219,7 +219,7 @@ LOW_WATERMARK: Final = Setting(
 DOWNLOAD_CONCURRENCY: Final = Setting(
     "model-store-download-concurrency",
     "8",
-    "How many download requests run at once on a node; 1 to 64.",
+    "The most download requests that a node runs at once; 1 to 64. The chart seeds it with 64.",
     parse=parsers.whole_number(1, MAX_CONCURRENCY),
     node_field="download.concurrency",
     pool_field="concurrency",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import reduce
 from operator import attrgetter
 from typing import Any
@@ -12,6 +13,7 @@ from gpustack_delivery.api_types.node_store import NodeStoreSpec
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.wire import camel_case
 from gpustack_delivery.decisions import settings
+from gpustack_delivery.decisions.node.configuration import merge
 from gpustack_delivery.decisions.settings import NODE_FIELDS, Setting
 from tests.unit.wrong_specs import SCHEMAS, names
 
@@ -20,6 +22,15 @@ NOT_SETTINGS = {"kubelet", "store", "pinned"}
 """The fields of a NodeModelStore's spec that have another origin than a Setting."""
 TYPES = {str: ("string", "text"), int: ("integer", 7), bool: ("boolean", True)}
 """For each type of value, its name in a CRD and an example."""
+WRITTEN_BY_DEFAULT = {
+    "download.concurrency",
+    "hub.huggingFaceEndpoint",
+    "hub.modelScopeEndpoint",
+    "peerSyncEnabled",
+    "watermarks.highPercent",
+    "watermarks.lowPercent",
+}
+"""The fields that a node's spec has while every Setting has its default. No new one may join."""
 each_node_setting = pytest.mark.parametrize("setting", NODE_FIELDS, ids=attrgetter("name"))
 
 
@@ -51,6 +62,33 @@ def test_the_node_reads_the_settings_field(setting: Setting[Any]) -> None:
         found = getattr(found, name, None)
     assert found == example, (
         f"add the field {NODE_FIELDS[setting]} to NodeStoreSpec in api_types/node_store.py"
+    )
+
+
+def default_spec() -> NodeStoreSpec | None:
+    return merge(settings.effective({}, {}), [], {}, None, None).spec
+
+
+@each_node_setting
+def test_the_worker_fills_the_settings_field(
+    setting: Setting[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    field = NODE_FIELDS[setting]
+    _, example = TYPES[place_and_type(setting)[1]]
+    monkeypatch.setattr(settings, "NODE_FIELDS", {replace(setting, parse=lambda _: example): field})
+    assert attrgetter(field)(default_spec()) == example, (
+        f"let merge in decisions/node/configuration.py fill the part that holds {field}"
+    )
+
+
+@each_node_setting
+def test_a_new_settings_default_is_not_written(setting: Setting[Any]) -> None:
+    """An upgrade may leave the old CRD, which would then refuse the spec of every node."""
+    path, _ = place_and_type(setting)
+    *parents, key = path.split(".")
+    part = reduce(lambda outer, name: outer.get(name, {}), parents, default_spec().to_wire())
+    assert (key in part) == (path in WRITTEN_BY_DEFAULT), (
+        f"give the field {NODE_FIELDS[setting]} the Setting's default in api_types/node_store.py"
     )
 
 
