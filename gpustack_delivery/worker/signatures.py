@@ -47,7 +47,7 @@ class ListedRevision:
     files: Sequence[ManifestEntry]
     patterns: Patterns
     paths: Sequence[str] = ()
-    moving: str = ""
+    moving: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,11 +113,11 @@ def _bundles(revision: ListedRevision) -> Iterator[bytes]:
     """Yield a model's signatures: its `model.sig`, a later commit's, then any stored separately."""
     yield from (_read(revision, entry) for entry in revision.files if entry.path == SIGNATURE)
     if revision.moving:
-        yield from _later_bundles(revision)
+        yield from _later_bundles(revision, revision.moving)
     yield from revision.client.signatures(revision.repository, revision.commit, revision.token)
 
 
-def _later_bundles(revision: ListedRevision) -> Iterator[bytes]:
+def _later_bundles(revision: ListedRevision, moving: str) -> Iterator[bytes]:
     """Yield the signature file at the tip of the branch or tag, if that is a different commit.
 
     Adding a signature creates a new commit. The signature covers files and not a commit, so it is
@@ -127,7 +127,7 @@ def _later_bundles(revision: ListedRevision) -> Iterator[bytes]:
     repository = revision.repository
     token = revision.token
     try:
-        commit = client.resolve(repository, revision.moving, token)
+        commit = client.resolve(repository, moving, token)
         if commit != revision.commit:
             later = replace(revision, commit=commit)
             listed = client.list_tree(

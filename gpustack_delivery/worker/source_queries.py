@@ -178,7 +178,7 @@ class SourceQuery:
         if isinstance(compared, StepFailure):
             return compared
         if self.check is not None:
-            moving = self._moving(commit) if known else ""
+            moving = self._moving(commit) if known else None
             revision = ListedRevision(
                 client, source.repository, commit, token, listed, patterns, selection.paths, moving
             )
@@ -189,12 +189,12 @@ class SourceQuery:
         of_weights = describe_weights(kept, patterns, read)
         return replace(listing, warnings=_join(warnings, of_weights))
 
-    def _moving(self, commit: str) -> str:
-        """Return the branch or tag on which a newer signature may appear; "" for a bucket."""
+    def _moving(self, commit: str) -> str | None:
+        """Return the branch or tag on which a newer signature may appear; None for a bucket."""
         default = self.source.kind.default_revision
-        if self.source.revision == commit or not default:
-            return default
-        return self.source.revision
+        if not default:
+            return None
+        return default if self.source.revision == commit else self.source.revision
 
     def _prove(
         self, client: SourceClient, commit: str, files: Sequence[ManifestEntry], *, known: bool

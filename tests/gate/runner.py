@@ -130,7 +130,7 @@ class Runner:
         if self.interrupted:  # the signal came before make existed
             interrupt_tree(make.pid)
         try:
-            return make.wait(_patience_seconds(part))
+            return make.wait(_timeout_seconds(part))
         except subprocess.TimeoutExpired:
             interrupt_tree(make.pid)
             make.wait()
@@ -150,7 +150,7 @@ def _without_a_failure(seconds: float, ran: int, reasons: Sequence[str]) -> Resu
     return Result(Outcome.PASSED_IN_PART, seconds, note)
 
 
-def _patience_seconds(part: Part) -> float | None:
+def _timeout_seconds(part: Part) -> float | None:
     """Return when a check counts as hanging. That is late, so that a slow machine fails nothing."""
     if not part.minutes:
         return None

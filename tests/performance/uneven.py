@@ -67,7 +67,7 @@ class _Fleet:
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout  # noqa: S603 - fixed words
 
     def alarms(self) -> int:
-        """Count the log lines so far in which a plugin drops a peer or falls back to the hub."""
+        """Count the log lines so far in which a plugin drops a peer or falls back to the origin."""
         log = self.testbed.world.backend.log.text
         return sum(log.count(alarm) for alarm in _ALARMS)
 

@@ -252,7 +252,7 @@ def test_an_interrupted_piece_cleans_up_and_earlier_results_stay(checkout, numbe
 
 def test_a_part_that_hangs_is_stopped_and_fails(checkout: Checkout) -> None:
     checkout.script("check", "sleep 600")
-    impatient = "runner._patience_seconds = lambda part: 1 if part.name == 'check' else None"
+    impatient = "runner._timeout_seconds = lambda part: 1 if part.name == 'check' else None"
     status, output = checkout.run("gate", "check", "user", patch=impatient)
     assert status == 1
     assert "\ncheck FAILED stopped, because it seemed to hang\nuser passed\n" in output

@@ -133,12 +133,10 @@ class Buckets(SourceClient):
                     f"{name} names {written!a:.200}, but there is no such object below the prefix: "
                     "finish the upload, or write the checksum file anew, inside the model's folder"
                 )
-        own = {
-            *CHECKSUM_FILES,
-            url.removeprefix(
-                f"{self._layout.scheme}{bucket.folder.bucket}/{bucket.folder.key('')}"
-            ),
-        }
+        own = set(CHECKSUM_FILES)
+        if url:
+            folder = bucket.folder
+            own.add(url.removeprefix(f"{self._layout.scheme}{folder.bucket}/{folder.key('')}"))
         selection.unlisted += objects.keys() - {entry.path for entry in entries} - own
         return tuple(entries)
 
@@ -227,7 +225,9 @@ class Buckets(SourceClient):
         folder, name = found
         return self.open(folder.repository, token), name
 
-    def _checksum_file(self, repository: str, url: str, token: Token | None) -> tuple[str, bytes]:
+    def _checksum_file(
+        self, repository: str, url: str | None, token: Token | None
+    ) -> tuple[str, bytes]:
         """Return the checksum file's format, which is one of `CHECKSUM_FILES`, and its content."""
         if not url:
             return _own_checksum_file(self.open(repository, token))
@@ -245,9 +245,9 @@ class Buckets(SourceClient):
             raise invalid(f"the checksum file {url!a:.200} cannot be used: {error}") from None
 
 
-def _checksum_url(commit: str) -> str:
-    """Return the checksum file's URL from a commit of the form `SHA256@URL`, or else ""."""
-    return commit.partition("@")[2]
+def _checksum_url(commit: str) -> str | None:
+    """Return the checksum file's URL from a commit of the form `SHA256@URL`, or else None."""
+    return commit.partition("@")[2] or None
 
 
 def _prove_largest(bucket: BucketFolder, selection: FileSelection) -> None:

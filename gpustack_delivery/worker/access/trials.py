@@ -116,8 +116,8 @@ class Trials:
                 this_round.answers[question] = answer
             elif server_of(source) in this_round.admitted or login not in this_round.paused_until:
                 return TrialResult(status, wait)
-            elif (patience := this_round.began + _LIMITED_SECONDS - now) > 0:
-                return TrialResult(status, min(wait, patience))
+            elif (remaining := this_round.began + _LIMITED_SECONDS - now) > 0:
+                return TrialResult(status, min(wait, remaining))
             else:
                 answer = _Answer(_ALWAYS_LIMITED, now + wait)
         if answer.failure is None:

@@ -75,10 +75,10 @@ def test_the_grace_period_survives_a_restart(node: NodeHarness, how: str) -> Non
     node.start()
     node.clock.advance(GRACE - 40)
     node.disk.used_bytes = 90 * KIB
-    eventually(lambda: node.collect().skipped == "", "a collection")
+    eventually(lambda: node.collect().skipped is None, "a collection")
     assert node.tree(digest).exists()
     node.clock.advance(40)
-    assert node.collect().skipped == ""
+    assert node.collect().skipped is None
     assert not node.tree(digest).exists()
 
 
@@ -110,7 +110,7 @@ def test_a_replaced_tree_gets_a_new_grace_period(
     eventually(node.tree(digest).exists, "the publication")
     node.restart()
     node.disk.used_bytes = 90 * KIB
-    eventually(lambda: node.collect().skipped == "", "a collection")
+    eventually(lambda: node.collect().skipped is None, "a collection")
     assert node.tree(digest).exists()
 
 
