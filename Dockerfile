@@ -1,6 +1,6 @@
 # The image of the plugin, its registrar and the worker: docker build -t REGISTRY/gpustack-delivery:VERSION .
 # Every wheel it takes exists for linux/amd64 and linux/arm64, so buildx --platform builds both.
-ARG PYTHON=docker.io/library/python:3.12-slim-bookworm
+ARG PYTHON=docker.io/library/python:3.15-slim-bookworm
 
 FROM ${PYTHON} AS build
 RUN python -m venv /opt/pip && python -m venv --without-pip /opt/gpustack-delivery
@@ -27,7 +27,7 @@ RUN /opt/pip/bin/pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel
 FROM ${PYTHON}
 LABEL org.opencontainers.image.version=0.6.0
 # The base has no bytecode and a Pod's root is read-only, so each start would compile the standard library again.
-RUN python -m compileall -q -x '/(site-packages|test|idlelib|tkinter|turtledemo|lib2to3|ensurepip)/' \
+RUN python -m compileall -q -x '/(site-packages|test|idlelib|tkinter|turtledemo|ensurepip)/' \
     "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=build /opt/gpustack-delivery /opt/gpustack-delivery
 ENV PATH=/opt/gpustack-delivery/bin:$PATH

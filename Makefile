@@ -1,11 +1,13 @@
-# Every target works alone on a fresh machine with Python 3.11 or later, and repeats without a rebuild.
+# Every target works alone on a fresh machine with Python 3.11 or later, which fetches 3.15 if need be, and repeats without a rebuild.
 PYTHON ?= python3
 VENV   := .venv
 BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 DEMO   := .venv-demo
 ENGINES := .venv-engines
-CHECK_PYTHON = $(PYTHON) tools/check_machine.py
+LOWEST := .venv-lowest
+PROJECT_PYTHON = $(PYTHON) tools/project_python.py
+MAKE_VENV = $(PROJECT_PYTHON) --venv
 PYTEST := $(BIN)/python -m pytest
 # The tests share two workers. Those of `make test` often wait, so it takes more to fill two cores.
 QUICK_WORKERS := $(or $(WORKERS),3)
@@ -35,7 +37,7 @@ ON_processes := $(PYTEST) spec_tests -n $(WORKERS) --dist worksteal --tb=no -rN 
 ON_cluster   := $(BIN)/python -m tests.cluster.enter $(BIN)/python -m spec_tests.targets.cluster.run
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo changed test gate periodic check quick slow unit emulator huggingface spec user lowest newest cluster-test cluster-newest cluster-oldest conformance promises go-example go-reports go-edits engines cluster cluster-down cluster-life cluster-recipes cgroup-v2 tutorial kind kind-down kind-anew mutants bench bench-release network bench-scale soak soak-full upgrades walk docs site figures stubs kubernetes-schema lock release publish workflows clean
+.PHONY: help setup demo changed test gate periodic check quick slow unit emulator huggingface spec user lowest cluster-test cluster-newest cluster-oldest conformance promises go-example go-reports go-edits engines cluster cluster-down cluster-life cluster-recipes cgroup-v2 tutorial kind kind-down kind-anew mutants bench bench-release network bench-scale soak soak-full upgrades walk docs site figures stubs kubernetes-schema lock release publish workflows clean
 
 # ---- Start
 
@@ -44,22 +46,19 @@ help: ## list the main targets; docs/testing.md has the others
 
 setup: $(READY) ## create .venv with the locked dependencies; the other targets do so when they need it
 $(READY): pyproject.toml requirements/dev.lock
-	@$(CHECK_PYTHON)
+	@$(MAKE_VENV) $(VENV)
 	@echo "Setting up $(VENV), once: it needs about 800 MB of disk and takes some minutes."
-	$(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m tests.progress pip $(BIN)/python -m pip install --disable-pip-version-check --require-hashes -r requirements/dev.lock
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	$(BIN)/python -m tests.clients
 	@touch $(READY)
 
 $(DEMO)/.ready: pyproject.toml requirements/demo.lock requirements/build.lock
-	@$(CHECK_PYTHON)
+	@$(MAKE_VENV) $(DEMO)
 	@echo "Setting up $(DEMO), once, with only what the demo needs: about 200 MB."
-	@echo "  1/3 a virtual environment"
-	@$(PYTHON) -m venv $(DEMO)
-	@echo "  2/3 the packages of requirements/demo.lock"
+	@echo "  1/2 the packages of requirements/demo.lock"
 	@$(DEMO)/bin/python -m tests.progress pip $(DEMO)/bin/python -m pip install --disable-pip-version-check --no-compile --require-hashes -r requirements/demo.lock -r requirements/build.lock
-	@echo "  3/3 this checkout"
+	@echo "  2/2 this checkout"
 	@$(DEMO)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
 
@@ -73,7 +72,7 @@ test: $(READY) ## run lint, types, the quick tests and the specification; needs 
 	@$(BIN)/python -m tests.gate test $(THEN)
 
 clean: ## remove everything that the targets have made in this checkout
-	rm -rf $(VENV) $(DEMO) $(ENGINES) .venv-release .venv-lowest .venv-newest build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .coverage-data
+	rm -rf $(VENV) $(DEMO) $(ENGINES) $(LOWEST) .venv-python .venv-release build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .coverage-data
 
 # ---- Parts of the tests
 
@@ -158,7 +157,7 @@ go-edits: $(READY)
 
 # Without .venv, which takes minutes to set up, it first names all that the cluster lacks.
 cluster: ## start a real Kubernetes of two nodes with the chart and a model; needs Linux and root
-	@$(if $(wildcard $(READY)),,$(CHECK_PYTHON) && $(PYTHON) -m tests.cluster.programs)
+	@$(if $(wildcard $(READY)),,$(PROJECT_PYTHON) -S -m tests.cluster.programs)
 	@$(MAKE) --no-print-directory --silent $(READY)
 	$(BIN)/python -m tests.cluster up
 
@@ -221,21 +220,25 @@ upgrades: $(READY)
 walk: $(READY)
 	$(BIN)/python -m tests.writers $(WALK_ARGS)
 
-lowest: $(READY)
-	$(BIN)/python -m tests.versions lowest
+$(LOWEST)/.ready: requirements/lowest.lock
+	@$(MAKE_VENV) $(LOWEST)
+	$(LOWEST)/bin/python -m tests.progress pip $(LOWEST)/bin/python -m pip install --disable-pip-version-check --no-compile --only-binary :all: --require-hashes -r $<
+	$(LOWEST)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps -e .
+	@touch $@
 
-newest: $(READY)
-	$(BIN)/python -m tests.versions newest
+# The tests meet HTTP, TLS, hashes and Kubernetes' client, and the demo gRPC and metrics. The real servers are beside .venv only.
+lowest: $(LOWEST)/.ready
+	$(LOWEST)/bin/python -m gpustack_delivery demo --generated
+	$(LOWEST)/bin/python -m pytest -q -n $(WORKERS) --ignore=tests/unit/sources/real $(addprefix tests/unit/,host net sources kube)
 
 huggingface: $(READY)
 	$(PYTEST) tests/unit/demo -m online
 
 $(ENGINES)/.ready: pyproject.toml requirements/engines.lock
-	@$(CHECK_PYTHON)
+	@$(MAKE_VENV) $(ENGINES)
 	@echo "Setting up $(ENGINES), once: 1.3 GB with PyTorch's CPU build, several more if pip finds only the CUDA one."
-	$(PYTHON) -m venv $(ENGINES)
 	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile --require-hashes -r requirements/engines.lock
-	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile torch==2.13.0
+	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile torch==2.16.0
 	$(ENGINES)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
 
@@ -272,14 +275,15 @@ stubs: $(READY)
 kubernetes-schema:
 	cd tools/kubernetes_schema && go run . ../../emulator/k8s_wire/schema.json ../../tests/emulator/go_samples.jsonl.gz
 
-LOCK = uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --custom-compile-command "make lock" $(LOCK_ARGS)
+LOCK = uv pip compile -q --universal --python-version 3.15 --generate-hashes --no-emit-index-url --custom-compile-command "make lock" $(LOCK_ARGS)
 lock:
-	$(LOCK) --extra dev -o requirements/dev.lock pyproject.toml
+	$(LOCK) --extra dev -o requirements/dev.lock pyproject.toml requirements/build.in
 	$(LOCK) --resolution lowest-direct --extra test -o requirements/lowest.lock pyproject.toml
 	$(LOCK) -c requirements/dev.lock -o requirements/run.lock pyproject.toml
 	$(LOCK) -c requirements/dev.lock --extra demo -o requirements/demo.lock pyproject.toml
 	$(LOCK) -c requirements/dev.lock -o requirements/build.lock requirements/build.in
 	$(LOCK) -o requirements/release.lock requirements/release.in
+	$(subst 3.15,3.11,$(LOCK)) -o requirements/uv.lock requirements/uv.in
 	$(LOCK) -c requirements/dev.lock --extra spec -o requirements/engines.lock pyproject.toml requirements/engines.in
 
 # ---- Releasing

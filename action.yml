@@ -18,7 +18,7 @@ runs:
     - id: python
       uses: actions/setup-python@v7.0.0
       with:
-        python-version: "3.11"
+        python-version: "3.15"
         # The caller's programs and later steps keep their own Python.
         update-environment: false
     - name: Run the suite

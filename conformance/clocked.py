@@ -5,8 +5,6 @@ COMMAND is `worker` or `model-manager` with its usual flags. This file is not in
 production plugin always uses the system clock.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ They use real HTTPS, gRPC and tokens, with the identities and permissions of the
 demo and the suite's in-process target use this module.
 """
 
-from __future__ import annotations
-
 import copy
 import os
 import pickle

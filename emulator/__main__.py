@@ -6,8 +6,6 @@ cluster; FILE is the control file that `up` prints, and without COMMAND it lists
 error is one line on standard error and exit status 2.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os
@@ -217,7 +215,7 @@ def _fault(arguments: argparse.Namespace, _: ExitStack) -> None:
             f"{arguments.file} cannot be read ({error.strerror}): name the file that `up` "
             "prints after the word control"
         ) from None
-    except (AttributeError, KeyError, TypeError, ValueError, RecursionError):
+    except AttributeError, KeyError, TypeError, ValueError, RecursionError:
         raise UsageError(f"{arguments.file} is not the control file of a cluster") from None
     if not headers["Authorization"].isprintable():
         raise UsageError(f"{arguments.file} holds a token that is not a valid header value")

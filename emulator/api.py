@@ -8,8 +8,6 @@ resetting read-only fields, managed fields, mutating admission, validation, vali
 storage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from emulator.contracts import (

@@ -1,7 +1,5 @@
 """The HTTP front of `Api`: authentication, routing, authorization, decoding and encoding."""
 
-from __future__ import annotations
-
 import json
 import logging
 import uuid

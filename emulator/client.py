@@ -3,8 +3,7 @@
 It authorizes requests like the HTTP server and returns copies.
 """
 
-from __future__ import annotations
-
+import builtins
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -52,7 +51,7 @@ class Client:
         namespace: str = "",
         labels: str = "",
         fields: str = "",
-    ) -> list[Json]:
+    ) -> builtins.list[Json]:
         """Return all objects of a kind, in all namespaces unless one is given, by selectors."""
         target = self._target(api_version, kind, namespace)
         self._authorize("list", target, fields)

@@ -5,8 +5,6 @@ of any process once all of them are idle. Either side may call `advance`. docs/g
 describes the protocol.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import mmap

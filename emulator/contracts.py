@@ -4,21 +4,17 @@ Objects are plain JSON dicts. Those that `Api` returns are shared with the store
 changed: use `copied`, or `client.Client`, which copies.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeAlias, TypeVar, cast
+from typing import Any, Protocol, cast
 
 import msgspec
 
 Json = dict[str, Any]
 
-Value = TypeVar("Value", bound=Any)
 
-
-def copied(value: Value) -> Value:
+def copied[Value: Any](value: Value) -> Value:
     """Return a deep copy of JSON data; faster than `copy.deepcopy`."""
     return cast(Value, msgspec.json.decode(msgspec.json.encode(value)))
 
@@ -304,5 +300,5 @@ class FieldWrite:
     schema: Json | None = None
 
 
-Virtual: TypeAlias = Callable[[Caller, Target, Json, WriteOptions], Outcome]
+type Virtual = Callable[[Caller, Target, Json, WriteOptions], Outcome]
 """Handles an authorized create that stores nothing, such as a review or a TokenRequest."""

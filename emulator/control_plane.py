@@ -1,7 +1,5 @@
 """Assembles the API server, its controllers and the scheduler for a `Cluster`."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

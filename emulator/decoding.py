@@ -1,7 +1,5 @@
 """Decodes request bodies and parameters, with the real server's error messages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

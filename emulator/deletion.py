@@ -1,7 +1,5 @@
 """delete and deletecollection: preconditions, propagation policies and grace periods."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

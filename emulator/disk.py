@@ -5,8 +5,6 @@ other data set with `fill`, so removing trees lowers it. Syncs reach the real di
 order, and can be made to fail. `EmulatedDisk` structurally matches the product's interface.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

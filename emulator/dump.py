@@ -12,8 +12,6 @@
 Secrets and tokens are not in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import fields
 

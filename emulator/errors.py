@@ -3,8 +3,6 @@
 NotFound, AlreadyExists and Conflict name the plural resource, Invalid names the kind.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

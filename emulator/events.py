@@ -5,8 +5,6 @@ their message are combined into one. A source may write 25 events per object, th
 minutes. This decides how a series of progress messages looks in a cluster.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Each has a Node, a CSINode and a Lease, and serves configz through the node prox
 nothing. Without `renew` it becomes unreachable after forty seconds, like any node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from emulator.api import Api

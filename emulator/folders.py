@@ -1,7 +1,5 @@
 """Removes a cluster's folder without root, although published trees are read-only."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -7,8 +7,6 @@ In Go, `$` does not match before a final newline, classes such as `\\w` hold onl
 are named classes such as `[[:space:]]`. Unicode classes such as `\\pL` do not compile here.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """The labels and resources that add-ons put on a GPU node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 GPU_LABELS: Mapping[str, str] = {

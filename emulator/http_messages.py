@@ -1,14 +1,12 @@
 """Requests and responses of `http_server`, and how they are read and written."""
 
-from __future__ import annotations
-
 import http
 import os
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, BinaryIO, Final, TypeAlias
+from typing import Any, BinaryIO, Final
 
 _FILE_BYTES: Final = 4 * 1024 * 1024  # a file is sent and counted in steps of this size
 _TLS_BYTES: Final = 256 * 1024
@@ -70,7 +68,7 @@ class FileSlice:
         self.file.close()
 
 
-Body: TypeAlias = bytes | Iterator[bytes] | FileSlice | Callable[[socket.socket], None]
+type Body = bytes | Iterator[bytes] | FileSlice | Callable[[socket.socket], None]
 
 
 @dataclass(slots=True)

@@ -7,8 +7,6 @@ proxy and the control endpoint use it.
         requests.get(server.url)
 """
 
-from __future__ import annotations
-
 import logging
 import select
 import socket

@@ -6,8 +6,6 @@ runnable before the sender continues. A thread that waits for the GIL is not run
 releases the GIL and then sees its CPU time.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

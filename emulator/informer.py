@@ -1,7 +1,5 @@
 """An informer (list, watch, relist) and a base class for controllers that use it."""
 
-from __future__ import annotations
-
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping

@@ -9,8 +9,6 @@ threads inherit and which ends with the process.
 Both structurally match the product's interface for mounts.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

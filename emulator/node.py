@@ -3,8 +3,6 @@
 Its unix sockets are in its folder, so a name that makes their paths exceed 107 bytes is rejected.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ When no node is left that is ready, nobody is evicted. Pods of a node that does 
 deleted for good after forty seconds. When kubelet is back, the taints go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ writers compare and swap. Each collection keeps its recent changes to serve watc
 anything before them is 410.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left, bisect_right, insort
 from collections import deque

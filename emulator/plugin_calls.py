@@ -1,7 +1,5 @@
 """Methods of CSI and of plugin registration, called over gRPC by their paths."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import grpc

@@ -5,8 +5,6 @@ and tolerations, and `unschedulable`. Resource requests are not counted. `unsupp
 other constraint, so that it is not silently ignored.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -8,8 +8,6 @@ def test_something(cluster):
     cluster.clock.advance(60)
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Implements get and list, with resource versions and pagination."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json
@@ -182,7 +180,7 @@ def _read_token(token: str) -> tuple[int, str]:
         else:
             reason = "unexpected end of JSON input"
         raise bad_request(f"invalid continue token: continue key is not valid: {reason}") from None
-    except (binascii.Error, ValueError, KeyError, TypeError):
+    except binascii.Error, ValueError, KeyError, TypeError:
         text = (
             "invalid continue token: continue key is not valid: incorrect encoded start "
             "resourceVersion"

@@ -1,7 +1,5 @@
 """Parses a request line into resource, name and verb."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, unquote

@@ -4,8 +4,6 @@ Ties go by name. An unschedulable Pod gets the real scheduler's condition and ev
 when a node or a Pod changes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

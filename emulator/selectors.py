@@ -1,7 +1,5 @@
 """Label and field selectors, with the real server's error messages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ certificate must be valid for `NAME.NAMESPACE.svc`. Errors are worded like Go's,
 in conditions and messages.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

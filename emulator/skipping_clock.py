@@ -1,7 +1,5 @@
 """A clock that runs like the system's, and can also skip ahead."""
 
-from __future__ import annotations
-
 import math
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """The state that all verbs share: clock, store, kinds, authorizer and admission."""
 
-from __future__ import annotations
-
 import random
 import uuid
 from collections import Counter

@@ -1,7 +1,5 @@
 """The scale, binding and eviction subresources."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

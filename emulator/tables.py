@@ -1,7 +1,5 @@
 """Content negotiation, and Table, PartialObjectMetadata and List responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Argument parsing and one-line errors for the commands of the emulator and the suite."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
@@ -13,7 +11,8 @@ class Parser(argparse.ArgumentParser):
     """An argument parser with one-line errors and no abbreviated flags."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **{"allow_abbrev": False} | options)
+        options.setdefault("allow_abbrev", False)
+        super().__init__(*args, **options)
 
     def error(self, message: str) -> NoReturn:
         """Print the error and exit with status 2."""

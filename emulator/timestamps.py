@@ -1,7 +1,5 @@
 """Formats and parses the timestamps of the Kubernetes API."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 

@@ -4,8 +4,6 @@ Under the store's lock a watch only enqueues the change; its reader encodes it. 
 cached on the change and shared by all watches.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping

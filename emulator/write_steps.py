@@ -1,7 +1,5 @@
 """The steps of a write: patch, managed fields, mutation and validation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 

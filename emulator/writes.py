@@ -1,7 +1,5 @@
 """Implements create, update and patch. The `api` module lists the steps of a write."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 A `ConfigurationError` that leaves a command becomes one line on standard error and exit status 2.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

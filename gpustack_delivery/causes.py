@@ -6,8 +6,6 @@ ModelArtifact's condition, a node's status and a command each have different nam
 the proxy and the credential.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from enum import StrEnum

@@ -21,8 +21,6 @@ names no tenant, no URL and no secret. `detail` is for the plugin's own log, and
 secret. Code decides by an error's type, `reason` and `cause`, never by its texts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum

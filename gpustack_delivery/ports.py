@@ -5,8 +5,6 @@ real implementations are in higher layers. Names carry their units, and every fa
 class of `errors`.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

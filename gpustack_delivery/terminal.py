@@ -5,8 +5,6 @@ are escaped, as are those that the terminal cannot encode. Everything written to
 redacted, including library logs and tracebacks.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging
@@ -127,7 +125,9 @@ def table_lines(
     indent = margin
     if leads:
         indent += "  "
-    header, *texts = (indent + "   ".join(map(str.ljust, one, widths)).rstrip() for one in cells)
+    header, *texts = (
+        indent + "   ".join(map(str.ljust, one, widths, strict=True)).rstrip() for one in cells
+    )
     lines = [header]
     last = None
     for row, text in zip(rows, texts, strict=True):

@@ -4,8 +4,6 @@ Git's files are read directly, because the image is built without git. setup.py 
 it imports nothing from this package.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from importlib.metadata import version
@@ -63,7 +61,7 @@ def _tagged_commit(git: Path, object_id: str) -> str | None:
     file = git / "objects" / object_id[:2] / object_id[2:]
     try:
         content = zlib.decompress(file.read_bytes())
-    except (OSError, ValueError, zlib.error):
+    except OSError, ValueError, zlib.error:
         return None
     tag = re.match(rb"tag \d+\0object (\w+)", content)
     if tag is None:

@@ -1,7 +1,5 @@
 """Waiting with a timeout on the injected clock, and threads that wait for work."""
 
-from __future__ import annotations
-
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """API users and their RBAC permissions."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

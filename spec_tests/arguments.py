@@ -4,8 +4,6 @@ This module imports only the standard library, because the command loads it befo
 that the suite's dependencies are installed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Describes a failed assertion in one line, for a reader who does not have the test's source."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import linecache

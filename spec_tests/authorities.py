@@ -1,7 +1,5 @@
 """Private certificate authorities for a hub."""
 
-from __future__ import annotations
-
 from emulator.certificates import Authority
 from spec_tests import contract
 from spec_tests.scenario import World

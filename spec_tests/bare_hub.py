@@ -4,8 +4,6 @@ The path of a world's usual endpoint hides one mistake: a client that compares a
 endpoint as text is only fooled if the endpoint ends with its host or port.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

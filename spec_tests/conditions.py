@@ -1,7 +1,5 @@
 """The conditions that many tests wait for."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from datetime import datetime
 from typing import Final

@@ -1,7 +1,5 @@
 """Helpers for ModelDeployments, Instances and their Pods."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from emulator.contracts import Json

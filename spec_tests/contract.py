@@ -4,8 +4,6 @@ They are deliberately written a second time: code shared with the implementation
 mistakes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 The rules themselves follow one commit of gpustack-operator, `report.links.REVISION`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The state of a world, for the report of a failed test."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Any, Final

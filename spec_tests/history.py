@@ -4,8 +4,6 @@ A wrong state may heal before a test looks. Only the emulator shows all versions
 a real cluster is empty.
 """
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass
 from typing import Any, Final

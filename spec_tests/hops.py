@@ -3,8 +3,6 @@
 A client has separate code for each hop, so a fault at one proves nothing about the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

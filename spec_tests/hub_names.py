@@ -4,8 +4,6 @@ A plain `http://127.0.0.1:PORT` would pass a client that drops the path of its e
 sends the token to every host whose name resembles the hub's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

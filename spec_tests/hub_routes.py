@@ -1,7 +1,5 @@
 """A hub that can be reached only by using a proxy, a CA bundle and a token together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ object's spec or status alone once the test has written it. It must not depend o
 program sees a change, so most checks look at a single write.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -11,8 +11,6 @@ A failure inside such a block fails the rules that it names, and the test contin
 elsewhere fails the rules that no block names.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import textwrap

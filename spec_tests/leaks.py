@@ -1,7 +1,5 @@
 """Searches logs, objects and files for hub tokens, API tokens and URL signatures."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path

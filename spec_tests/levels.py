@@ -3,8 +3,6 @@
 A level lists prefixes of rule identifiers; the longest matching prefix wins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Limits in real time, so that no program can stall a run."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ Every file of it is known by its SHA-256, so its trees differ from Hugging Face'
 but those of LFS files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final

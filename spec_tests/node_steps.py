@@ -3,8 +3,6 @@
 An argument `what` says what the test has done. A failure's message begins with it.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

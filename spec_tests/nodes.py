@@ -4,8 +4,6 @@
 `pods.Pod` goes through the emulated kubelet instead.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Clients that observe an implementation from outside: CSI, the API, metrics, logs and files."""
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

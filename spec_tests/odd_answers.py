@@ -1,7 +1,5 @@
 """Answers of a hub that HTTP allows, and that a client which was tried on one server gets wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import pairwise

@@ -12,8 +12,6 @@ the feature, and so is a test whose condition a target cannot make.
 `spec_tests.report.results` gives every rule its verdict and writes the report.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from argparse import SUPPRESS
@@ -167,7 +165,7 @@ def _manifest(config: pytest.Config) -> ProgramManifest:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Validate the markers, record each test's rules, and apply `--rule` and `--level`."""
     registry = config.stash[REGISTRY]
     expected = expected_failures(config)
@@ -290,7 +288,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Fail a test at its end if one of its `judging` blocks failed."""
     item.stash[_BLOCK_RESULTS] = judged = judging.begin(_unclaimed(item))
     try:

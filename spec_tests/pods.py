@@ -1,18 +1,15 @@
 """Artifacts and Pods as a spec test sees them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.contract import ExpectedTree
 
-Found = TypeVar("Found")
 VOLUME: Final = "model"
 _RPC_ERROR: Final = re.compile(r"rpc error: code = (?P<code>\w+) desc = (?P<desc>.*)", re.DOTALL)
 """A CSI error as kubelet quotes it in an event."""
@@ -44,7 +41,7 @@ class PodWorld(Protocol):
     def now(self) -> float:
         """Return the world's time, in seconds since the epoch."""
 
-    def until(
+    def until[Found](
         self, probe: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
         """Poll until `probe` returns a true value."""

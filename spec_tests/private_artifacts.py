@@ -1,7 +1,5 @@
 """A resolved artifact of a private repository, whose access a test can change."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ report lists every rule with a verdict, and the documentation anchors it. `pendi
 rules that have no test yet; it may only shrink.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator, Mapping

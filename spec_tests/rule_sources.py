@@ -6,8 +6,6 @@ marker. Places are identified by name and not by line, so that the pages which l
 current when code moves within a file.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import Counter

@@ -11,13 +11,10 @@ would have written (docs/decisions/0006-stand-in-for-the-worker.md). Either way 
 `world.artifact()` and gets one that is resolved.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from types import MappingProxyType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from emulator.cluster import Cluster
 from emulator.contracts import DeleteOptions, Json
@@ -36,7 +33,6 @@ from spec_tests.waiting import SOON_SECONDS, WaitTimeout, eventually, timed_out
 from spec_tests.witness import Witness
 from spec_tests.worlds import TINY, Backend, HubRepository, WorldOptions
 
-Found = TypeVar("Found")
 _EXTRA_SECONDS: Final = 5
 _ELECTION_SECONDS: Final = 180
 """How long a restarted worker may wait for a Lease. That of a Go worker lasts 15 s by default."""
@@ -49,9 +45,9 @@ class World(AccessWorld):
     node_class = SpecNode
     searches_files = True
     """Whether `leaks` can read the plugins' files."""
-    consumer_specs: Mapping[str, Json] = MappingProxyType({})
+    consumer_specs: Mapping[str, Json] = frozendict()
     """The manifest's specs for ModelDeployments and Instances, where they differ from ours."""
-    replaced_rules: Mapping[str, str] = MappingProxyType({})
+    replaced_rules: Mapping[str, str] = frozendict()
     """What the manifest's version of the contract says in place of some rules."""
     before_setting: Callable[[str, str | None], None] | None = None
     """A callback that gets a Setting's name and value before they are stored."""
@@ -187,7 +183,7 @@ class World(AccessWorld):
         """Return the world's time, in seconds since the epoch."""
         return float(self.backend.clock.now())
 
-    def until(
+    def until[Found](
         self, probe: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
         """Poll until `probe` returns a true value, advancing the clock by up to `within_seconds`.

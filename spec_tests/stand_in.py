@@ -3,8 +3,6 @@
 See docs/decisions/0006-stand-in-for-the-worker.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from datetime import UTC, datetime

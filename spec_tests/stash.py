@@ -1,7 +1,5 @@
 """The pytest stash keys that the plugin, the fixtures and the report share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

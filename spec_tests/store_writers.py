@@ -1,7 +1,5 @@
 """Has the worker create a NodeModelStore, and writes its status as a plugin or as someone else."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,11 +1,7 @@
 """Makes a missing key or item a failed assertion, not an error of the suite."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeVar
-
-Item = TypeVar("Item")
+from typing import Any
 
 
 class StrictDict(dict[str, Any]):
@@ -38,7 +34,7 @@ def plain(value: Any) -> Any:
     return value
 
 
-def only(items: Iterable[Item], what: str) -> Item:
+def only[Item](items: Iterable[Item], what: str) -> Item:
     """Return the only item, and fail the test if there are none or several."""
     found = list(items)
     if len(found) != 1:

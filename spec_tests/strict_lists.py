@@ -1,7 +1,5 @@
 """Reads the lists of expected failures and of unused permissions."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Helpers for ModelStores, ModelStoreBindings, ModelPrefetches and warm-up Pods."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """An API client wrapper that adds the objects involved to the messages of failed tests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Takes Secrets away from a worker, however broad its rights are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Final

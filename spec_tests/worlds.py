@@ -1,7 +1,5 @@
 """The options of a world, and the backend that a target provides for it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import cache

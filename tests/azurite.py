@@ -1,7 +1,5 @@
 """Azurite, Microsoft's emulator of Blob Storage, on loopback; Microsoft's own SDK fills it."""
 
-from __future__ import annotations
-
 import base64
 import json
 import shutil

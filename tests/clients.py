@@ -7,8 +7,6 @@ before the rest of PATH. A missing program is reported but is no error: the test
 then listed as not run.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -160,7 +158,7 @@ def _suits(program: str, client: Client) -> bool:
             check=False,
             timeout=30,
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
     return re.search(client.version, done.stdout + done.stderr) is not None
 

@@ -1,7 +1,5 @@
 """Installs programs from conda-forge, where the machine has micromamba."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path
@@ -17,8 +15,11 @@ class NotInstalled(Exception):
     """The packages cannot be had here; the message says why."""
 
 
-def install(folder: Path, *packages: str) -> Path:
+def install(folder: Path, *packages: str, mounted_at: Path | None = None) -> Path:
     """Replace a folder by one with these packages, and return the folder of their programs.
+
+    Args:
+        mounted_at: the folder's path in the image or the guest that runs the programs.
 
     Raises:
         NotInstalled: micromamba is missing, or failed.
@@ -29,6 +30,8 @@ def install(folder: Path, *packages: str) -> Path:
     shutil.rmtree(folder, ignore_errors=True)
     channel = ("--override-channels", "-c", "conda-forge")
     command = [micromamba, "create", "-y", "-q", *channel, "-p", str(folder), *packages]
+    if mounted_at:
+        command += ["--relocate-prefix", str(mounted_at)]
     try:
         what = f"installing {' '.join(packages)} from conda-forge, once"
         done = progress.run(what, command, timeout_seconds=_TIMEOUT_SECONDS)

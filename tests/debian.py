@@ -1,7 +1,5 @@
 """Takes a program out of a Debian package, without root and without starting its service."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The settings of Hypothesis, for the folders whose tests use it."""
 
-from __future__ import annotations
-
 from hypothesis import HealthCheck, settings
 
 

@@ -6,8 +6,6 @@ runs a program as such a step, and prints its output only if it fails. `make set
 any package is installed, so it needs only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

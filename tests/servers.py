@@ -1,7 +1,5 @@
 """Real S3 servers and real registries on loopback, with dummy keys, and clients to fill them."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Throwaway keys and certificates, and signatures by real model-signing, real cosign or by hand."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

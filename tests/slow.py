@@ -5,8 +5,6 @@ A test is slow if it has the marker `slow` or `needs`, runs a whole plugin throu
 than about a third of a CPU second each.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SLOW: Final = (

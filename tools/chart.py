@@ -1,7 +1,5 @@
 """Draws the README's bar chart from the stored output of the benchmark."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from html import escape

@@ -4,8 +4,6 @@
 `<!-- figures: NAME -->` begins a generated block, and `<!-- end -->` ends it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -7,8 +7,6 @@ commit and machine, in place of its earlier result. One that breaks keeps that e
 the others go on. The exit status is 1 in that case, or if a limit is missed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -5,8 +5,6 @@
 Each page is made from what the product itself shows, so an explanation is edited there.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

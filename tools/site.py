@@ -6,8 +6,6 @@ The site mirrors the checkout: docs/alerts.md is docs/alerts.html. docs/index.md
 Source files that pages link to become highlighted pages; see `tools.site_sources`.
 """
 
-from __future__ import annotations
-
 import html
 import os
 import re

@@ -7,8 +7,6 @@ identifiers in the text link back to their rules.
 The pages do not go through the site generator, which would add them all to the search.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from html import escape

@@ -23,7 +23,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-python@v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-go@v7.0.0
         with:
           go-version-file: conformance/go/go.mod

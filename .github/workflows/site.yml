@@ -20,7 +20,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make site
       - uses: actions/upload-pages-artifact@v5.0.0
         with:

@@ -23,20 +23,20 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-python@v7.0.0
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v3.0.0
         with:
           init-shell: none
       - run: .ci/on-a-runner .ci/run
 
-  # The README's two commands, as the runner's ordinary user.
+  # The README's two commands, as the runner's ordinary user. With an older Python, they first fetch ours.
   python:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
-        version: ["3.12", "3.13", "3.14", "3.15"]
+        version: ["3.11", "3.15"]
     steps:
       - uses: actions/checkout@v7.0.1
         with:
@@ -56,7 +56,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v7.0.0
         with:
-          python-version: "3.14"
+          python-version-file: .python-version
       - run: python -m pip install --require-hashes -r requirements/run.lock
       - run: python -m pip install --no-deps .
       - run: .ci/laptop

@@ -3,8 +3,6 @@
 `command` is imported late, so that `--help` works without the extra `demo`.
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import Final
 

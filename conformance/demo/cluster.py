@@ -4,8 +4,6 @@ As root the nodes mount with the kernel, in a mount namespace of this process's 
 an emulated mount table.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 from collections import Counter
@@ -13,7 +11,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from http import HTTPStatus
 from pathlib import Path
-from typing import Final, NoReturn, Self, TypeVar
+from typing import Final, NoReturn, Self
 
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -39,8 +37,6 @@ _POLL_SECONDS: Final = 0.05
 _STAY_SECONDS: Final = 1.0
 _AUTHORITIES: Final = "hub-authorities"
 _TABLE: Final = "application/json;as=Table;v=v1;g=meta.k8s.io"
-
-T = TypeVar("T")
 
 
 class DemoCluster:
@@ -129,7 +125,7 @@ class DemoCluster:
         """Wait between two polls."""
         pause(_POLL_SECONDS)
 
-    def until(self, probe: Callable[[], T | None], what: str, seconds: float) -> T:
+    def until[T](self, probe: Callable[[], T | None], what: str, seconds: float) -> T:
         """Poll until `probe` returns a true value, and return that value.
 
         Raises:

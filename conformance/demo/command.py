@@ -4,8 +4,6 @@ The exit status is 0 if all checks pass, 1 if one fails or the model cannot be h
 input, and 130 after Ctrl-C.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

@@ -1,7 +1,5 @@
 """Chooses where the demo's nodes keep their caches."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

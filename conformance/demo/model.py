@@ -4,8 +4,6 @@ It is listed before anything starts, so that wrong input ends in one line, the d
 by its size, and the cluster's results have something to be compared with.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The demo's measurements, as a summary for the terminal and as the output of `--json`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

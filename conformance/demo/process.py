@@ -1,7 +1,5 @@
 """Adapts the demo's process to a laptop: its signals and its proxy variables."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

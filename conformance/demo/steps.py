@@ -3,8 +3,6 @@
 A failed check is printed and recorded in the `Outcome`; a step that cannot go on raises a Fault.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Model files: generates a model, and reads one through a mount without holding it in memory."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math
@@ -49,10 +47,9 @@ def has_digest(file: Path, entry: ManifestEntry, on_read: Callable[[int], None])
     This uses hashlib directly, so that the product's own hashing does not vouch for itself.
     """
     algorithm, _, wanted = entry.digest.partition(":")
+    hasher = hashlib.new(algorithm.removeprefix("git"), usedforsecurity=False)
     if algorithm == "gitsha1":
-        hasher = hashlib.sha1(b"blob %d\0" % entry.size_bytes, usedforsecurity=False)
-    else:
-        hasher = hashlib.new(algorithm)
+        hasher.update(b"blob %d\0" % entry.size_bytes)
     with file.open("rb") as content:
         while piece := content.read(_PIECE_BYTES):
             hasher.update(piece)
@@ -74,5 +71,5 @@ def tensor_sizes(file: Path) -> list[int]:
             for name, tensor in tensors.items()
             if name != "__metadata__"
         ]
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         return []

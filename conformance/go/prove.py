@@ -6,8 +6,6 @@ compiler as an overlay, so the sources stay as they are. The reports of the uned
 kept in build/spec-report.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -3,8 +3,6 @@
 docs/go-clock.md states the protocol. One thread alone waits.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import mmap

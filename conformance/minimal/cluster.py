@@ -1,7 +1,5 @@
 """The plugin's API client and its status reports."""
 
-from __future__ import annotations
-
 import base64
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """From a digest that a mount asks for to a published tree: list, download, verify, rename."""
 
-from __future__ import annotations
-
 import fnmatch
 import hashlib
 import os

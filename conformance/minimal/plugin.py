@@ -5,8 +5,6 @@ It claims the level `core`: authorization, verified downloads, atomic publicatio
 It is not for production, and shares no code with the implementation of this repository.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import ssl

@@ -5,8 +5,6 @@ promises.toml must pass as is and fail with its promise broken. Each rule of var
 with its variant.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io
@@ -76,7 +74,7 @@ def _unmet_levels(variant: str = "") -> int:
 
 def run_rule(rule: str, *, broken: str = "", variant: str = "") -> dict[str, Any]:
     """Run one rule's tests and return its entry of report.json."""
-    rules = _run(["--rule", rule, "-x"], broken, variant)["rules"]
+    rules: list[dict[str, Any]] = _run(["--rule", rule, "-x"], broken, variant)["rules"]
     return next(each for each in rules if each["id"] == rule)
 
 

@@ -4,8 +4,6 @@
 the rule that `prove` runs against each.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import threading

@@ -4,8 +4,6 @@ A token names its account and, when bound, a Pod, Secret or Node by uid. It is v
 objects exist. A real server caches the result for some seconds; this one does not.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Sequence

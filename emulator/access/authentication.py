@@ -4,8 +4,6 @@ An invalid token is 401 even where anonymous access is allowed. A request withou
 system:anonymous.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import threading

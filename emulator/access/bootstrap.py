@@ -1,7 +1,5 @@
 """The default ClusterRoles and bindings, without those of controllers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from emulator.contracts import Json

@@ -1,7 +1,5 @@
 """Behaviour that depends on the Kubernetes version, by the release that enables it by default."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

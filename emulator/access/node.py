@@ -5,8 +5,6 @@ and write its own Node, CSINode and Lease. The reference graph is computed per r
 `admission.restriction` limits the content of the writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from emulator.access.rbac import Rbac, covers

@@ -4,8 +4,6 @@ Aggregated ClusterRoles are resolved per request instead of by a controller. Pri
 checks are not emulated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

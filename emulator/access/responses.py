@@ -1,7 +1,5 @@
 """Helpers for the responses of resources that are not stored: reviews and token requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from emulator.contracts import (

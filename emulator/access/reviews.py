@@ -3,8 +3,6 @@
 Each is a create that stores nothing and returns 201, even when access is denied.
 """
 
-from __future__ import annotations
-
 from emulator.access.authentication import Credentials
 from emulator.access.rbac import Rbac
 from emulator.access.responses import FieldTracker, omit_empty, user_info

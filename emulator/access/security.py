@@ -1,7 +1,5 @@
 """Wires authentication, authorization, tokens and reviews into one API server."""
 
-from __future__ import annotations
-
 import secrets
 
 from emulator.access import bootstrap

@@ -1,7 +1,5 @@
 """The serviceaccounts/token subresource."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

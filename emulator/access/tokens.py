@@ -1,7 +1,5 @@
 """RS256 JSON web tokens for service accounts. The key is generated on first use."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib
@@ -74,7 +72,7 @@ class Signer:
             self._key().public_key().verify(
                 _decode(signature), signed.encode(), padding.PKCS1v15(), hashes.SHA256()
             )
-        except (InvalidSignature, binascii.Error):
+        except InvalidSignature, binascii.Error:
             raise TokenError("go-jose/go-jose: error in cryptographic primitive") from None
         return claims
 

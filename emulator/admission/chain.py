@@ -1,7 +1,5 @@
 """Runs several admission plugins in order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Validates the names, URLs and expressions of webhook configurations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from urllib.parse import urlsplit
 

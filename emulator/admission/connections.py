@@ -1,17 +1,14 @@
 """Keeps the connection to a webhook open between calls, as a real API server does."""
 
-from __future__ import annotations
-
 import select
 import threading
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from http.client import HTTPConnection
-from typing import Final, TypeVar
+from typing import Final
 
 from emulator.contracts import Clock
 
-Result = TypeVar("Result")
 LIFETIME_SECONDS: Final = 5
 """How long a connection to a webhook is reused.
 
@@ -41,7 +38,7 @@ class KeptConnection:
         self._idle: _Kept | None = None
         self._times_closed = 0
 
-    def call(
+    def call[Result](
         self,
         destination: Hashable,
         connect: Callable[[], HTTPConnection],
@@ -67,7 +64,7 @@ class KeptConnection:
         if kept:
             kept.connection.close()
 
-    def _use(self, kept: _Kept, exchange: Callable[[HTTPConnection], Result]) -> Result:
+    def _use[Result](self, kept: _Kept, exchange: Callable[[HTTPConnection], Result]) -> Result:
         unwanted: _Kept | None = kept
         times_closed = self._times_closed
         try:

@@ -1,7 +1,5 @@
 """Selects the webhooks for a request by their rules, selectors and matchPolicy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache

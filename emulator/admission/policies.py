@@ -4,8 +4,6 @@ A policy that uses parameters or the authorizer is rejected when it is written. 
 no effect, because there is no audit log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any

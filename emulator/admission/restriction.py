@@ -1,7 +1,5 @@
 """The NodeRestriction plugin: a kubelet may only write objects of its own node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from emulator.access.node import LEASES, node_name

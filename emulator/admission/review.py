@@ -1,7 +1,5 @@
 """Builds AdmissionReview requests and parses the responses."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

@@ -4,8 +4,6 @@ Configurations are read from the store on every write. Validating webhooks are c
 where a real server calls them in parallel. Timeouts use real time, whatever clock the cluster has.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Callable

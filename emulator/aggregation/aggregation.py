@@ -1,7 +1,5 @@
 """Proxies requests to extension API servers and adds them to discovery and OpenAPI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from urllib.parse import unquote
 

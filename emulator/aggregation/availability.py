@@ -4,8 +4,6 @@ It checks an APIService when it, its Service or the Endpoints change, every 30 s
 and with backoff after a failure. It also caches each server's resources for discovery.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterable

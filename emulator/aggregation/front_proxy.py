@@ -4,8 +4,6 @@ They trust the X-Remote-* headers of requests with a client certificate of the r
 which the ConfigMap `kube-system/extension-apiserver-authentication` publishes.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The automatically managed APIServices of built-in groups and CRDs."""
 
-from __future__ import annotations
-
 from emulator.client import Client
 from emulator.contracts import Json, condition_of
 from emulator.discovery.lists import GROUP_PRIORITIES

@@ -4,8 +4,6 @@ A real aggregator fetches the v3 index and the v2 document about once a minute, 
 request. Both keep the last good response when a server fails.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -88,7 +86,7 @@ class OpenApiAggregator:
             if status != 200:
                 return None
             found = json.loads(body)
-        except (BackendError, ServiceError, ValueError):
+        except BackendError, ServiceError, ValueError:
             return None
         if not isinstance(found, dict):
             return None

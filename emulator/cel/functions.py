@@ -1,7 +1,5 @@
 """CEL's operators, functions and macros on JSON values."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -41,7 +39,7 @@ def indexed(operand: Eval, index: Eval) -> Eval:
             if isinstance(value, list) and isinstance(key, int) and key < 0:
                 raise EvaluationError(f"index out of bounds: {key}")
             return value[key]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             raise EvaluationError(f"no such key: {key}") from None
 
     return evaluate
@@ -74,7 +72,7 @@ def combine(operator: str, left: Eval, right: Eval) -> Eval:
         second = right(scope)
         try:
             return function(first, second)
-        except (TypeError, ValueError, ZeroDivisionError):
+        except TypeError, ValueError, ZeroDivisionError:
             raise EvaluationError("no such overload") from None
 
     return evaluate
@@ -128,7 +126,7 @@ def call(name: str, function: Callable[..., Any], arguments: list[Eval]) -> Eval
             return function(*(one(scope) for one in arguments))
         except re.error as error:
             raise EvaluationError(f"error parsing regexp: {error}") from None
-        except (TypeError, AttributeError):  # Only a function's most common form is implemented.
+        except TypeError, AttributeError:  # Only a function's most common form is implemented.
             raise EvaluationError(f"no such overload: {name}; {MISTAKE_OR_GAP}") from None
         except ValueError:
             raise EvaluationError(f"no such overload: {name}") from None

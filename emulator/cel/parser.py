@@ -6,8 +6,6 @@ compiled, so a rule is never silently skipped. Field names are checked against t
 as it is known, as the real server does. An error says if the expression may be valid CEL.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

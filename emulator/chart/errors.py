@@ -1,7 +1,5 @@
 """The chart renderer's exception."""
 
-from __future__ import annotations
-
 
 class ChartError(Exception):
     """A chart cannot be rendered here; the message says where and what is wrong."""

@@ -1,7 +1,5 @@
 """Evaluates parsed templates."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 

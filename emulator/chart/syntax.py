@@ -5,8 +5,6 @@ The language is the declared subset of Go's templates: text, output, variables, 
 parentheses and function calls. Anything else is refused with its template and line.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Chart values: files, `--set` overrides and schema validation."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -83,7 +81,7 @@ def _setting(text: str) -> Json:
         raise ChartError(f"{text!r}: write it as KEY=VALUE, such as worker.replicas=2")
     try:
         content: Any = yaml.safe_load(value) if value else ""
-    except (ValueError, yaml.YAMLError, RecursionError):
+    except ValueError, yaml.YAMLError, RecursionError:
         raise ChartError(f"{text!r}: the value is not valid YAML: quote it") from None
     for word in reversed(words):
         content = {word: content}

@@ -1,7 +1,5 @@
 """Implements fault commands. The first line of a command's docstring is its help text."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

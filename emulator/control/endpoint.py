@@ -5,8 +5,6 @@ GET  /faults  the rules for API requests, and their hits
 POST /do      one command a line; stops at the first error
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from dataclasses import asdict

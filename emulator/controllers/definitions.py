@@ -3,8 +3,6 @@
 A CRD is established synchronously, so that its creator can use it at once.
 """
 
-from __future__ import annotations
-
 from emulator.contracts import Caller, DeleteOptions, Json, ListOptions, Target, new_condition
 from emulator.controllers.loop import WorkQueue
 from emulator.deletion import Deletion

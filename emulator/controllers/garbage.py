@@ -1,7 +1,5 @@
 """The garbage collector: background, foreground and orphan deletion by owner references."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs all controllers on one thread, so that they need no locks and act in a fixed order."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import Counter, deque

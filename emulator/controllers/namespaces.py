@@ -1,7 +1,5 @@
 """The namespace controller."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Serves the non-resource paths: discovery, version, health, OpenAPI and OIDC."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 from collections.abc import Sequence

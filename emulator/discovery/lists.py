@@ -1,7 +1,5 @@
 """Discovery documents from the resources that are served here: lists, and the aggregated form."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

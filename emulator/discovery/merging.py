@@ -5,8 +5,6 @@ priority that their APIServices ask for, then by name; versions within a group l
 how stable and new they are. An APIService of another server takes a version over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Faults of API requests. The first line of each class's docstring is its command's help."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ The first matching rule wins. Only requests over HTTP are affected: kubelets, th
 `cluster.client` talk to the API in this process, and stay reliable.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import weakref
 from collections import Counter

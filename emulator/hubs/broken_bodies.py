@@ -4,8 +4,6 @@ Offsets are positions in the file, not in the response: `Reset(offset=1000)` bre
 with byte 1000, just before that byte. For other responses they are positions in the body.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from abc import ABC, abstractmethod

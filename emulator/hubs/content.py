@@ -3,8 +3,6 @@
 Digests are cached. A generated file can be given its digests, so that 60 GB need no hashing.
 """
 
-from __future__ import annotations
-
 import hashlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ It needs no token. A client that sends one here leaks it, and the request log sh
 can be signed for one Range header, and then refuses every other.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

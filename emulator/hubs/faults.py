@@ -10,8 +10,6 @@ not matter how a client cuts a file into ranges. The faults are in `wrong_answer
 and `broken_bodies`.
 """
 
-from __future__ import annotations
-
 import fnmatch
 from dataclasses import dataclass
 from typing import Protocol

@@ -6,8 +6,6 @@ is an error that names it. Left out on purpose are `.git` and `.cache/huggingfac
 bookkeeping beside the content and which the real hub's upload leaves out as well.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

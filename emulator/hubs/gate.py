@@ -1,11 +1,8 @@
 """Fault rules and the gate that blocks responses, shared by the hubs and the API server."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from emulator.clock import wait_until
 from emulator.contracts import Clock
@@ -62,10 +59,7 @@ class CountedRule:
     hits: int = field(default=0, init=False)
 
 
-Rule = TypeVar("Rule", bound=CountedRule)
-
-
-class FaultRules(Generic[Rule]):
+class FaultRules[Rule: CountedRule]:
     """An ordered list of fault injection rules, in which the first match wins. Thread-safe."""
 
     def __init__(self, clock: Clock) -> None:

@@ -1,7 +1,5 @@
 """Computes the ids of git trees, commits and tags. They are the same in every run."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ An annotated tag is advertised twice, as the tag's own object and, with `^{}` be
 the commit it leads to. No objects are served: a fetch after the advertisement finds nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from emulator.hubs.replies import HubReply, bytes_reply

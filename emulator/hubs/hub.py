@@ -4,8 +4,6 @@ The hub serves the API and small files and redirects to a content host for large
 different addresses, so a client that forwards its token is noticed.
 """
 
-from __future__ import annotations
-
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable

@@ -12,8 +12,6 @@ X-Error-Message. A private repository looks missing, and without a token a missi
 The redirect of a GET with a Range is signed for that range alone.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import gzip
@@ -259,7 +257,7 @@ def _whoami(caller: _Caller) -> HubReply:
 def _position(cursor: str) -> int:
     try:
         return int(base64.urlsafe_b64decode(cursor or b"MA=="))
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         raise Problem(400, "", "Invalid cursor") from None
 
 

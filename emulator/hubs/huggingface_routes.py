@@ -1,7 +1,5 @@
 """Parses the paths of the Hugging Face hub and formats its errors."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from urllib.parse import unquote

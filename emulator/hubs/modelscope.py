@@ -11,14 +11,12 @@ listing at 3000 entries and can resolve an unknown ref to the default branch. It
 status 200, so only Content-Range tells it from a whole file.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import parse_qs, unquote
 
 from emulator.http_server import Request
@@ -186,7 +184,7 @@ class ModelScopeHub(Hub):
         return git_refs.advertisement(repository.refs(), f"refs/heads/{self.default_branch}")
 
 
-_Action: TypeAlias = Callable[[Request, Mapping[str, str]], HubReply]
+type _Action = Callable[[Request, Mapping[str, str]], HubReply]
 
 
 def _not_found(request: Request, query: Mapping[str, str]) -> HubReply:
@@ -202,7 +200,7 @@ def _token(authorization: str | None) -> str | None:
         return value.strip()
     try:
         return base64.b64decode(value).decode().partition(":")[2]
-    except (binascii.Error, UnicodeDecodeError):
+    except binascii.Error, UnicodeDecodeError:
         return ""
 
 

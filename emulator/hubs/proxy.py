@@ -6,8 +6,6 @@ proxy reaches the emulated hub under its real name, and one that does not use it
 A tunnel's content is not looked at.
 """
 
-from __future__ import annotations
-
 import http.client
 import select
 import socket
@@ -97,7 +95,7 @@ class Proxy:
             address = self._address(request.target, 443)
             upstream = socket.create_connection(address, _CONNECT_SECONDS)
             upstream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return _error_response(502, "the proxy cannot connect there")
 
         def run(client: socket.socket) -> None:
@@ -126,7 +124,7 @@ class Proxy:
             }
             connection.request(request.method, path, request.body or None, headers)
             response = connection.getresponse()
-        except (OSError, ValueError, http.client.HTTPException):
+        except OSError, ValueError, http.client.HTTPException:
             return _error_response(502, "the proxy cannot connect there")
         kept = [pair for pair in response.getheaders() if pair[0].lower() not in HOP_BY_HOP]
         if request.method == "HEAD" or response.status in {204, 304}:

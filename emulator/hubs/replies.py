@@ -5,8 +5,6 @@ a fault can tell which bytes of which file it touches, and an untouched reply is
 cache.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass, field

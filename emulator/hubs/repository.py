@@ -3,8 +3,6 @@
 A ref may move between two requests, so a handler calls `resolve` once and uses that commit.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import threading
 from collections.abc import Iterable, Mapping

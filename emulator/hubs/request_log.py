@@ -4,8 +4,6 @@ Entries keep credentials and signatures, so that a test can check with `carries`
 `dump` and `repr` omit them.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import threading
 from dataclasses import dataclass, field

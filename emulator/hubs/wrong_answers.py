@@ -1,7 +1,5 @@
 """Faults that are valid HTTP: a wrong status, page, range or length."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ Members that would be null are left out. So are fields of a newer Kubernetes ver
 schema's, which a real server ignores too.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Mapping

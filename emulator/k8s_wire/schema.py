@@ -4,8 +4,6 @@
 would not be enough, because they do not say what a field is called in JSON or when it is left out.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Mapping

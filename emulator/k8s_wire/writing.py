@@ -1,7 +1,5 @@
 """Converts JSON to the protobuf that an API server sends: metadata, and a watch's Status."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The APIService kind."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from emulator.contracts import Json, condition_of, new_condition

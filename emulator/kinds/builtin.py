@@ -1,7 +1,5 @@
 """The base class of built-in kinds, driven by `types.json` and a `Profile`."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

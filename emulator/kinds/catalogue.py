@@ -1,7 +1,5 @@
 """The table of built-in resources."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Printer columns of built-in kinds, as `kubectl get` shows them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any

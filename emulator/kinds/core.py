@@ -1,7 +1,5 @@
 """Core kinds with their own strategy, except Pods and Events."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import ipaddress

@@ -1,7 +1,5 @@
 """Kinds that a CustomResourceDefinition declares: one instance for each served version."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -309,7 +307,7 @@ def _as_integer(value: Any, _: float) -> Any:
 def _as_age(value: Any, now: float) -> Any:
     try:
         return age(value, now)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return "<invalid>"
 
 

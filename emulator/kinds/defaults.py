@@ -4,8 +4,6 @@ A class is defaulted wherever it occurs, for example a Container in a Pod and in
 Defaults that apply to Pods but not to templates are in `pods`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any

@@ -3,8 +3,6 @@
 Conversion webhooks and unsupported formats, JSONPaths and CEL rules are rejected by name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any

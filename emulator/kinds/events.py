@@ -4,8 +4,6 @@ The store keeps the core shape. The two differ in what they demand: core takes n
 the newer group wants a controller, an action and a time.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator, Mapping
 

@@ -4,8 +4,6 @@ Fields, indexes, wildcards, quoted fields and filters that compare one field wit
 Anything else is refused when a CRD is created, by name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The strategy interface of a kind; `Builtin` and `Custom` implement it."""
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

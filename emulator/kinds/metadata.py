@@ -1,7 +1,5 @@
 """Validates object metadata: names, labels, annotations, finalizers and owner references."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

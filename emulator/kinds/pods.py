@@ -1,7 +1,5 @@
 """Defaulting, admission and validation of Pods."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which resources are served right now: the built-in ones, and those of established CRDs."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """CEL validation rules of a CRD schema (x-kubernetes-validations)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any

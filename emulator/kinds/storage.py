@@ -1,7 +1,5 @@
 """CSIDrivers, CSINodes and Leases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from emulator.contracts import Json

@@ -1,7 +1,5 @@
 """Prunes and defaults objects in place by their structural schema."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from emulator.contracts import Json, copied

@@ -6,8 +6,6 @@ vanish. The table of classes, `types.json`, holds the names and types of all fie
 `tests/emulator/type_table.py` generates it.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

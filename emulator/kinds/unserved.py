@@ -3,8 +3,6 @@
 Optional APIs, such as beta ones, are not listed: a real cluster may return 404 for them too.
 """
 
-from __future__ import annotations
-
 SUBRESOURCES = frozenset(
     ("pods", subresource)
     for subresource in (

@@ -4,8 +4,6 @@ It maintains the Node, Lease and CSINode and runs a worker for each Pod of the n
 like a crash: calls are cancelled, Pods and mounts stay, and the next kubelet recovers them.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Mapping

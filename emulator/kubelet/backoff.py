@@ -1,7 +1,5 @@
 """kubelet's exponential backoff."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ as a real kubelet does. Each call has a connection of its own, so nothing outliv
 plugin that goes away.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """The configuration a node's kubelet runs with, as its configz endpoint shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

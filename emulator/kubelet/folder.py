@@ -1,7 +1,5 @@
 """Watches a folder's entries with inotify."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import select

@@ -4,8 +4,6 @@ The Node is made at the first start and made again when somebody deleted it; dri
 appear in CSINode.spec.drivers, in the Node's annotation and, for their topology, in its labels.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Pure functions that compute a Pod's status like the kubelet of a given version."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ container reads them; any other type fails with an event. Volumes that no contai
 skipped.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from functools import partial

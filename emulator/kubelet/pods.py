@@ -4,8 +4,6 @@ No images run. With restartPolicy Always containers run until the Pod is deleted
 succeed at once.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

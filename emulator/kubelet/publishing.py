@@ -5,8 +5,6 @@ holds `vol_data.json`, which is enough to tear the volume down, and `mount`, whi
 driver makes and removes.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

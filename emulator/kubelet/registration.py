@@ -6,8 +6,6 @@ as by kubelet since 1.36; an older one tries no more until the socket is recreat
 When the socket goes, the driver leaves the CSINode at once; one that was recreated registers again.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import stat

@@ -7,8 +7,6 @@ An open call must not stop the clock altogether, because the plugin may be waiti
 Only the plugin's server can tell the two apart, so calls are tracked only for servers that report.
 """
 
-from __future__ import annotations
-
 import threading
 import uuid
 from collections.abc import Callable, Iterator

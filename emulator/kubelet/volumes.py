@@ -5,8 +5,6 @@ After a call with an unknown outcome the volume is uncertain, and is torn down a
 published.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from enum import Enum

@@ -4,8 +4,6 @@ A group's document is built on demand and cached. Its hash is computed from the 
 index needs no documents.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import threading

@@ -3,8 +3,6 @@
 kubectl decides from these whether it may leave field validation and dry runs to the server.
 """
 
-from __future__ import annotations
-
 from emulator.contracts import Json, Resource
 from emulator.openapi.schemas import META, reference, schema_name
 

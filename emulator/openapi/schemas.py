@@ -5,8 +5,6 @@ structure and types without prose; a CRD's own descriptions are all there. Merge
 same table as the patches use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -6,8 +6,6 @@ stand. `EMPTY` holds what a kind's empty object looks like on the wire: a member
 when nobody wrote it is never owned as a whole, which decides whether "." stands in managedFields.
 """
 
-from __future__ import annotations
-
 from emulator.contracts import Json
 
 LIST_KEYS: dict[str, tuple[str, ...]] = {

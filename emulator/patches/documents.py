@@ -5,8 +5,6 @@ because clients lean on them: `replace` of a missing member adds it, and `test` 
 against null holds.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 
@@ -116,7 +114,7 @@ def _same(left: Any, right: Any) -> bool:
     if isinstance(left, dict) and isinstance(right, dict):
         return left.keys() == right.keys() and all(_same(left[key], right[key]) for key in left)
     if isinstance(left, list) and isinstance(right, list):
-        return len(left) == len(right) and all(map(_same, left, right))
+        return len(left) == len(right) and all(map(_same, left, right, strict=True))
     return bool(left == right)
 
 

@@ -5,8 +5,6 @@ of a set. A `FieldSet` is a tree of them whose nodes know whether they are in th
 Immutable by convention: the operations return new sets, `insert` is for the one who builds a set.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass, field

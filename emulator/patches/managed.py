@@ -5,8 +5,6 @@ subresource agree, and for plain updates the version too. Every kind is stored a
 version here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

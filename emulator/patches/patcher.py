@@ -5,8 +5,6 @@ merges a document into the object, removes fields that its manager dropped, and 
 fields from others unless forced (`apply`).
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

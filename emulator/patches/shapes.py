@@ -3,9 +3,7 @@
 `root_shape` derives them from a CRD's schema or from the tables of built-in kinds.
 """
 
-from __future__ import annotations
-
-from typing import Any, TypeAlias
+from typing import Any
 
 from emulator.contracts import Json
 from emulator.kinds import typed
@@ -101,7 +99,7 @@ class SchemalessShape(BuiltinShape):
         return self
 
 
-MergeShape: TypeAlias = "BuiltinShape | SchemaShape"
+type MergeShape = "BuiltinShape | SchemaShape"
 """How the values of one field merge."""
 
 _DEDUCED = SchemalessShape()

@@ -5,8 +5,6 @@ replace, delete), `$retainKeys`, `$deleteFromPrimitiveList/NAME` and `$setElemen
 the document is never changed.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The operations of server-side apply: validate, list fields, compare, merge and prune."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -5,8 +5,6 @@ read the model. Only a tree's allowed namespaces may use it on such a digest alo
 in the tree's marker and sent to peers with its listing, under the key `audience`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final

@@ -4,12 +4,10 @@ The spec is immutable. The worker writes the status; the node plugin reads both 
 and to find the files. An unknown kind of source reads as None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Any, Final, Self, TypeAlias
+from typing import Any, Final, Self
 
 from gpustack_delivery.api_types.conditions import (
     TRUE,
@@ -64,7 +62,7 @@ class ImageSource:
     reference: str
 
 
-ArtifactSource: TypeAlias = RemoteSource | ClaimSource | ImageSource
+type ArtifactSource = RemoteSource | ClaimSource | ImageSource
 
 
 def read_source(wire: Mapping[str, Any]) -> ArtifactSource | None:

@@ -8,8 +8,6 @@ The transition time changes with the status, not with the reason or message.
     0.0
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final

@@ -4,8 +4,6 @@ Other controllers own these kinds, and a cluster may lack them. Only the fields 
 are read; Pod templates are kept unparsed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Self

@@ -4,8 +4,6 @@
 5400.0
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

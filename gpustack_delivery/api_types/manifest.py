@@ -10,8 +10,6 @@ scope of the files of buckets and registries.
     b'gpustack-manifest v1\\ngitsha1:0000000000000000000000000000000000000000 2 config.json\\n'
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from bisect import bisect_left

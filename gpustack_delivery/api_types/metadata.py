@@ -1,7 +1,5 @@
 """The fields of ObjectMeta that the worker and the plugin use."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self

@@ -8,8 +8,6 @@ tools are accepted too: with spaces, semicolons, bars, quotes, whole URLs or `10
     ('localhost', 'hub.example', '10.1.0.0/16')
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from contextlib import suppress

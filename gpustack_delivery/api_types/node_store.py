@@ -4,8 +4,6 @@ The worker writes the spec, except `pinned`, which belongs to the prefetch contr
 the node writes the status. Nothing in either names a tenant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Patterns match as `fnmatch.fnmatchcase` does: case-sensitive, `*` and `?` cross 
 ends in `/` means everything below. An empty allow list keeps every file; ignore wins.
 """
 
-from __future__ import annotations
-
 import glob
 import re
 from collections import Counter

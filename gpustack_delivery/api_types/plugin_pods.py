@@ -1,7 +1,5 @@
 """How peers and the worker find and reach a plugin's Pod."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self

@@ -1,7 +1,5 @@
 """ModelPrefetch: a request to download an artifact to nodes before any Pod mounts it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Self

@@ -8,8 +8,6 @@ Compare parsed values, since one amount has several spellings.
     ('3Gi', '1000')
 """
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from fractions import Fraction

@@ -1,12 +1,10 @@
 """The Kubernetes resources that the worker and the node plugin use, and their URL paths."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from urllib.parse import quote
 
-Json: TypeAlias = dict[str, Any]
+type Json = dict[str, Any]
 """A decoded JSON object, in the wire's own camelCase."""
 
 GROUP: Final = "worker.gpustack.ai"

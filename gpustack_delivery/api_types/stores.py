@@ -3,8 +3,6 @@
 Both belong to the administrator; the worker writes their status.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -16,8 +16,6 @@ their names in camel case. `Always`, `Key` and `Format` mark the exceptions, lik
 Times are seconds since the epoch, UTC, and travel as RFC 3339.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, fields
@@ -25,14 +23,13 @@ from datetime import UTC, datetime
 from enum import Enum
 from functools import cache
 from types import EllipsisType
-from typing import Annotated, Any, Final, Self, TypeAlias, TypeVar, get_args, get_type_hints
+from typing import Annotated, Any, Final, Self, TypeVar, get_args, get_type_hints
 
 import msgspec
 
 from gpustack_delivery.api_types.resources import Json
 
 _Value = TypeVar("_Value")
-_Result = TypeVar("_Result")
 _MAX_VALUES: Final = 600_000
 """The signature of a model with the most files has about 400,000 values."""
 
@@ -52,7 +49,9 @@ def parse_untrusted(content: bytes) -> Any:
     return json.loads(content)
 
 
-def optional(convert: Callable[[_Value], _Result], value: _Value | None) -> _Result | None:
+def optional[Value, Result](
+    convert: Callable[[Value], Result], value: Value | None
+) -> Result | None:
     """Convert the value of an optional field, or return None if the field is absent."""
     if value is None:
         return None
@@ -107,9 +106,10 @@ class Format:
 
 
 _ALWAYS: Final = object()
-Always: TypeAlias = Annotated[_Value, _ALWAYS]
+# These two are no `type` statements, which would hide their marks from `get_type_hints`.
+Always = Annotated[_Value, _ALWAYS]
 """A field that is written even if it has its default."""
-Time: TypeAlias = Annotated[float, Format(optional_time, format_time)]
+Time = Annotated[float, Format(optional_time, format_time)]
 
 
 class Wire:

@@ -4,8 +4,6 @@ It prints nothing until every file is hashed, so a failure leaves no half-writte
 standard error about files that it skips, and about files that probably do not belong in a model.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """kubectl's `--kubeconfig`, `--context` and `--namespace` flags, with the same defaults."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from pathlib import Path

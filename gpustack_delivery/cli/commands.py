@@ -5,8 +5,6 @@ only when it is invoked, so that the node plugin starts without the worker's mod
 production image needs no emulator.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import re

@@ -1,7 +1,5 @@
 """`gpustack-delivery completion SHELL`: prints a script that `shtab` makes from the parsers."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`gpustack-delivery export`: copies published trees to a folder, a tar archive or a pipe."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

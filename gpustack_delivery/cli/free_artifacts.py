@@ -5,8 +5,6 @@ their namespaces. Helm runs this command after deleting the release. A running w
 finalizer again.
 """
 
-from __future__ import annotations
-
 import argparse
 from contextlib import closing, suppress
 from typing import Final

@@ -6,8 +6,6 @@ model. `--remove-partials` deletes unfinished downloads, which the plugin would 
 Both ask the process that has locked the cache, which is normally the plugin.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ It prints one line per tree, and a second one if the tree is gone by the end. Ex
 that every tree of the export is intact and can be mounted, and 1 that at least one is not.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

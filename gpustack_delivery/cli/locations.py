@@ -3,8 +3,6 @@
 The chart sets all three in the environment of the plugin's container.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from typing import Final

@@ -4,8 +4,6 @@ It prints the manifest's digest, its number of files and its size. An administra
 an `expectedDigest` without trusting the hub, or to compare a folder with an artifact's digest.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 from typing import Final

@@ -4,15 +4,13 @@ It needs only the permission to list ModelArtifacts. What the caller may not lis
 a note on standard error.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.node_store import ModelState, NodeModelStore
@@ -55,7 +53,6 @@ EXAMPLES: Final = """\
   gpustack-delivery models -A -o json
 """
 _Row = dict[str, str]
-_Record = TypeVar("_Record")
 _NONE: Final = "-"
 _HIDDEN: Final = "?"
 _HOW_TO_REMOVE: Final = (
@@ -170,9 +167,9 @@ def _artifacts(kube: Kube, namespace: str) -> list[ModelArtifact]:
         raise ConfigurationError("this cluster has no ModelArtifacts: install the chart") from None
 
 
-def _visible(
-    kube: Kube, kind: Resource, namespace: str, read: Callable[[Json], _Record]
-) -> list[_Record] | None:
+def _visible[Record](
+    kube: Kube, kind: Resource, namespace: str, read: Callable[[Json], Record]
+) -> list[Record] | None:
     """List a kind, or print a note and return None if the caller may not list it.
 
     Only Pods that could use a model are kept, to save memory in a large cluster.

@@ -5,8 +5,6 @@ a claim name that the Pod webhook did not replace. kubelet does not mount such a
 plugin, so the mistake shows only in the Pod and in the objects that it refers to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 It writes plain files into a folder, or with --medium an export that `import` can read.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 from collections.abc import Iterator

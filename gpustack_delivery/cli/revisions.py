@@ -1,7 +1,5 @@
 """What `manifest` and `pull` share: the flags that name a source, and the listing of its files."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -4,8 +4,6 @@ Their arguments come from the cluster, and some from tenants. A `ProblemError` t
 `Command`, so the type checker finds a command that was not built here.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from typing import Final, LiteralString, NewType

@@ -4,8 +4,6 @@ It prints an entry for a Pod's `volumes`, by default in the contract's form, wit
 UID. If the artifact cannot be mounted, it fails with the reason from the Resolved condition.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 from contextlib import closing

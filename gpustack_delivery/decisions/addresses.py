@@ -4,8 +4,6 @@ Each `…_problem` returns a message, or None for a valid value. A URL may hold 
 message quotes at most its scheme, or the names in an address at Azure.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

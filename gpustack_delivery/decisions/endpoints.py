@@ -7,8 +7,6 @@ the URL's host and port are the name, or at Azure the storage account's own name
     (('region', 'eu'),)
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

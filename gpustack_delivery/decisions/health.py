@@ -5,8 +5,6 @@ decides that, so placement, artifacts' statuses, progress, prefetches, `models`,
 metrics all agree. `tests/repository/test_one_judge.py` lists every reader of a node's models.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

@@ -4,8 +4,6 @@ The caller may lack the permission to list some of these kinds. Such a kind is p
 as None, which is different from an empty list.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -23,8 +23,6 @@ become invalid. The signature policy does not fall back while it is invalid, bec
 value may trust a withdrawn key or require no signature at all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Self

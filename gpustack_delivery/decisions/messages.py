@@ -1,7 +1,5 @@
 """Wording shared by conditions, denials and warnings."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Final

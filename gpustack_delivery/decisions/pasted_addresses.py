@@ -5,8 +5,6 @@ of an address therefore either has its place in the advice, or is named as left 
 out is never quoted, because it may be a token.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import dataclass, field

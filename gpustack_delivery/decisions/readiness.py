@@ -1,7 +1,5 @@
 """Decides whether an artifact, a prefetch or a Pod is ready, in progress, or failed for good."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto

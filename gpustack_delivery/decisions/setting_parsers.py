@@ -4,8 +4,6 @@ A parser returns the value, or raises a ValueError that describes the check with
 value. Each `check_…` takes a text that its parser has accepted.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

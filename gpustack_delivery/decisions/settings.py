@@ -7,8 +7,6 @@ An edit through the public API is validated before it is stored. A value that wa
 to the Secret is validated when the worker reads it. An invalid seed stops the worker from starting.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re
@@ -17,7 +15,7 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions import setting_parsers as parsers
@@ -31,7 +29,6 @@ MAX_CONCURRENCY: Final = 64
 _SEED_PREFIX: Final = "GPUSTACK_"
 # The service link variables that Kubernetes injects into Pods.
 _SERVICE_LINK: Final = re.compile(r".*(_SERVICE_HOST|_SERVICE_PORT(_\w+)?|_PORT(_\d+_\w+)?)")
-_Value = TypeVar("_Value")
 
 
 class Group(Enum):
@@ -46,7 +43,7 @@ class Group(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Setting(Generic[_Value]):
+class Setting[Value]:
     """A Setting's definition.
 
     Attributes:
@@ -62,7 +59,7 @@ class Setting(Generic[_Value]):
     name: str
     default: str
     description: str
-    parse: Callable[[str], _Value]
+    parse: Callable[[str], Value]
     implausible: Callable[[str], str | None] | None = None
     group: Group = Group.ORDINARY
     node_field: str | None = None
@@ -74,7 +71,7 @@ class Setting(Generic[_Value]):
         """Return the environment variable that is used if the Secret has no value."""
         return _SEED_PREFIX + self.name.upper().replace("-", "_")
 
-    def value(self, values: Mapping[str, str]) -> _Value:
+    def value(self, values: Mapping[str, str]) -> Value:
         """Return this Setting's parsed value, given the texts of all Settings by name."""
         return self.parse(values[self.name])
 

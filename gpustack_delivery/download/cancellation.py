@@ -5,8 +5,6 @@ thread therefore attaches a callback that wakes it, and `cancel` sets the flag a
 callbacks.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -13,8 +13,6 @@ each announcement passes the bytes on soonest, but that is wrong in two cases:
 Nothing here locks or waits. The caller holds the scheduler's lock.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 from typing import Final

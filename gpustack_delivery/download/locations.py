@@ -13,8 +13,6 @@ wasted. A small file therefore starts with a range request, and is located only 
 redirected. The same procedure finds the end of a longer chain, such as mirror, origin and CDN.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

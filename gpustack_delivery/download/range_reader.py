@@ -11,8 +11,6 @@ This code runs on a stream's thread without the scheduler's lock. The transfer t
 briefly whenever it is told of progress.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Final

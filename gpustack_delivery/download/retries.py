@@ -1,7 +1,5 @@
 """Chooses the pause before a range is retried, and reports long waits to the user."""
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable

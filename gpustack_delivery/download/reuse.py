@@ -21,8 +21,6 @@ thread-safe store, the threads share only `_Reuse.unshared`, to which they appen
 `AccessProofs.origin_failed`, which is never reset.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

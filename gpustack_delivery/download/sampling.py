@@ -10,8 +10,6 @@ against the bandwidth limit. If the origin ignores ranges, the sample of a file 
 once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from contextlib import closing
 from dataclasses import dataclass
@@ -121,7 +119,7 @@ def sends_content(origin: Source, ingest: Ingest, cancellation: Cancellation) ->
             closing(origin.open(wanted).stream) as stream,
         ):
             return stream.read_into(memoryview(bytearray(1))) > 0
-    except (RetryableError, TransportError, AttemptError):
+    except RetryableError, TransportError, AttemptError:
         return False
 
 

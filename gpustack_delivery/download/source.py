@@ -5,8 +5,6 @@ The scheduler asks a `Source` how much of a file it has, passes it a `Wanted` ra
 as often as `Source.retries` allows, and the store verifies the bytes.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 

@@ -4,8 +4,6 @@
 scheduler's lock.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from dataclasses import dataclass, field

@@ -19,8 +19,6 @@ Neither rule lets one tenant occupy every stream, unless the node has only one.
 Nothing here locks or waits. The caller holds the scheduler's lock.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The intermediate state of a hash, as download checkpoints store it."""
 
-from __future__ import annotations
-
 import binascii
 from dataclasses import dataclass
 from typing import Any, Final, Self

@@ -7,8 +7,6 @@ Linux 5.12 and later, they are set on a detached clone, which is then attached. 
 they are set on a temporary mount, which is then bound to the target and passes them on.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

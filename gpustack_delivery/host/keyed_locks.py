@@ -1,14 +1,11 @@
 """Locks by name, such as one for each mount target or each digest."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from typing import TypeAlias
 from weakref import WeakValueDictionary
 
-Waiting: TypeAlias = Callable[[], AbstractContextManager[None]]
+type Waiting = Callable[[], AbstractContextManager[None]]
 """Returns a context manager that a thread enters before a long wait. A server uses it to keep
 serving other calls while this thread is blocked.
 """

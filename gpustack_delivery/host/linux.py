@@ -4,8 +4,6 @@ Every OSError is converted to a `HostError`. The OSError remains the error's cau
 can tell a full disk from a broken one. The clock, `usage` and the syncs also work on macOS.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The memory of the node, and the memory limit of the process's container."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

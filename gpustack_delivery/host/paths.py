@@ -1,15 +1,13 @@
 """Tests and globs paths like `pathlib`, but never mistakes an I/O error for a missing file.
 
-`os.path.exists` and its relatives answer False after any error. Since Python 3.14 those of
-`pathlib` do so too, and since 3.12 `Path.glob` takes an unreadable folder for an empty one. A
-failing disk would then look like an empty cache. The product therefore uses only this module.
+`os.path.exists` and its relatives answer False after any error. Those of `pathlib` do so too, and
+`Path.glob` takes an unreadable folder for an empty one. A failing disk would then look like an
+empty cache. The product therefore uses only this module.
 
 A path is missing if it or one of its parents does not exist, or if it is a loop of symlinks. Any
 other error, such as EIO, EACCES or ENAMETOOLONG, is raised as an OSError. A caller that cannot
 handle one passes `if_unknown`, the answer that is safe for it.
 """
-
-from __future__ import annotations
 
 import errno
 import os

@@ -4,8 +4,6 @@
 early writeback, huge pages and direct I/O. It verifies and syncs the same bytes.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

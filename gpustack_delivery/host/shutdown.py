@@ -9,8 +9,6 @@ Work in progress gets a few seconds to finish; then `Shutdown.on_timeout` aborts
 disabled, because the memory holds credentials.
 """
 
-from __future__ import annotations
-
 import resource
 import signal
 import threading

@@ -3,19 +3,13 @@
 Starting a thread fails when the Pod reaches kubelet's `podPidsLimit`, so callers must expect that.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TypeVar
 
 from gpustack_delivery.errors import HostError
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
 def start(thread: threading.Thread) -> None:
@@ -30,7 +24,7 @@ def start(thread: threading.Thread) -> None:
         raise HostError("the plugin can start no more threads") from error
 
 
-def in_parallel(
+def in_parallel[Item, Result](
     function: Callable[[Item], Result],
     items: Iterable[Item],
     *,

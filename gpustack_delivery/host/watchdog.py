@@ -6,8 +6,6 @@ from a separate thread every 15 seconds. It reports a hang only if a probe has n
 minute.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ accept thread polls those sockets too. Linux only: epoll reports `RDHUP` even wh
 queued.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket
@@ -51,7 +49,7 @@ class ConnectionPoller:
                 accepting = admit(waiting)
                 if accepting:
                     waiting = None
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 accepting = True
             except OSError:  # out of descriptors
                 accepting = False

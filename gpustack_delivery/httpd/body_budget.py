@@ -6,8 +6,6 @@ evicts older connections that are still uploading. If that frees too little, it 
 Retry-After.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

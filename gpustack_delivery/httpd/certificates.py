@@ -6,8 +6,6 @@ gives it one that exists only in memory. A server therefore starts even while ev
 The validity period is fixed, from 2020 to 2099.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import ssl
@@ -141,7 +139,7 @@ def is_trusted_by(chain_pem: str, ca_pem: str) -> bool:
     for pem in read_certificates(ca_pem):
         try:
             authority = x509.load_pem_x509_certificate(pem.encode())
-        except (ValueError, x509.InvalidVersion):
+        except ValueError, x509.InvalidVersion:
             return True  # only OpenSSL can parse it, so leave the decision to the clients
         if any(each == authority or _is_issued_by(each, authority) for each in chain):
             return True
@@ -155,7 +153,7 @@ def _is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) ->
         certificate.verify_directly_issued_by(authority)
     except InvalidSignature:
         return False
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         pass  # the algorithm cannot be checked here, so the matching name must suffice
     return True
 
@@ -263,7 +261,7 @@ def _private_file(text: str) -> Iterator[str]:
             stack.callback(os.close, descriptor)
             path = Path(f"/proc/self/fd/{descriptor}")
             path.write_text(text)
-        except (AttributeError, OSError):  # not Linux, no /proc, or a security policy forbids it
+        except AttributeError, OSError:  # not Linux, no /proc, or a security policy forbids it
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="gpustack-tls-"))
             path = Path(folder, "tls.pem")
             path.write_text(text)

@@ -4,12 +4,10 @@ A handler gets only complete, well-formed requests, with the body already read. 
 bytes, an iterator or a part of a file.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, BinaryIO, Self, TypeAlias
+from typing import Any, BinaryIO, Self
 
 
 class Headers:
@@ -74,7 +72,7 @@ class FileSlice:
         self.file.close()
 
 
-Body: TypeAlias = bytes | Iterator[bytes] | FileSlice
+type Body = bytes | Iterator[bytes] | FileSlice
 
 
 @dataclass(slots=True)
@@ -105,8 +103,8 @@ class Response:
         return cls(status, [content_type, *headers], f"{message}\n".encode())
 
 
-Handler: TypeAlias = Callable[[Request], Response]
-Tls: TypeAlias = ssl.SSLContext | Callable[[str | None], ssl.SSLContext]
+type Handler = Callable[[Request], Response]
+type Tls = ssl.SSLContext | Callable[[str | None], ssl.SSLContext]
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,6 @@ the connection limit, the connection that has waited longest for its client is e
 limits the memory of large request bodies.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

@@ -5,8 +5,6 @@ Whether a server requests a client certificate is fixed when its socket is wrapp
 handshake that ends as soon as OpenSSL has read the name.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import suppress

@@ -4,15 +4,12 @@ A 401 reloads the kubeconfig and is retried once. Redirects are not followed, so
 nowhere else. Pending requests can be aborted at shutdown. Every failure is an `errors.KubeError`.
 """
 
-from __future__ import annotations
-
-import importlib
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
 
 import msgspec
@@ -32,8 +29,8 @@ from gpustack_delivery.net.open_requests import OpenRequests
 from gpustack_delivery.net.transport import USER_AGENT
 from gpustack_delivery.ports import ForwardedReply, ForwardedRequest, ListPage, ListSelection, Watch
 
-if TYPE_CHECKING:
-    from gpustack_delivery.kube.identity import Kubeconfig, ServiceAccount
+# `kubernetes` is slow to import, and --help does not need it.
+lazy from gpustack_delivery.kube.identity import Kubeconfig, ServiceAccount
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 PAGE_SIZE: Final = 500
@@ -64,11 +61,9 @@ def connect(
     Raises:
         ConfigurationError: the kubeconfig or the service account cannot be used.
     """
-    # Imported late: `kubernetes` is slow to import, and --help does not need it.
-    identity = importlib.import_module("gpustack_delivery.kube.identity")
     if kubeconfig:
-        return KubeClient(identity.Kubeconfig(kubeconfig, context))
-    return KubeClient(identity.ServiceAccount(account, environment))
+        return KubeClient(Kubeconfig(kubeconfig, context))
+    return KubeClient(ServiceAccount(account, environment))
 
 
 @dataclass(frozen=True, slots=True)

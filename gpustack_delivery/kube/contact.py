@@ -5,8 +5,6 @@ outlives the credential that opened it. So `Contact` also sends one small reques
 kind of request has its own `Outage`, because one kind can fail while the others work.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable, Iterable

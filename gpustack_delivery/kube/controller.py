@@ -10,8 +10,6 @@ Namespaces take turns, so that one's many or slow objects do not hold up another
 All waits use the injected clock.
 """
 
-from __future__ import annotations
-
 import heapq
 import logging
 import random
@@ -19,7 +17,7 @@ import re
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from gpustack_delivery.errors import (
     ConflictError,
@@ -36,7 +34,7 @@ from gpustack_delivery.redaction import describe_defect
 INITIAL_BACKOFF_SECONDS: Final = 1.0
 MAX_BACKOFF_SECONDS: Final = 300.0
 
-Reconcile: TypeAlias = Callable[[Key], float | None]
+type Reconcile = Callable[[Key], float | None]
 """Reconciles one object; returns the seconds until it is requeued, or None."""
 
 _log = logging.getLogger(__name__)

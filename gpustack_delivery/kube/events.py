@@ -4,8 +4,6 @@ A repeated Event increments the count of the first. A failed write is only logge
 depends on Events.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import threading

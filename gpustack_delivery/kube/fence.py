@@ -3,8 +3,6 @@
 A reconcile may outlast the Lease, and its writes would race with the next leader's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gpustack_delivery.api_types.resources import Json, Resource

@@ -4,8 +4,6 @@ This is the only module that imports `kubernetes`. A service account token is re
 request, so its rotation never causes a failure.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress

@@ -9,13 +9,11 @@ Objects are decoded once on entry. One that cannot be decoded is logged and trea
 that a single odd object never stops the others.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable
 from math import inf
-from typing import Final, Generic, Protocol, TypeAlias, TypeVar
+from typing import Final, Protocol
 
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.errors import GoneError, KubeError
@@ -27,11 +25,10 @@ from gpustack_delivery.waiting import BackgroundThread, wait_until
 INITIAL_BACKOFF_SECONDS: Final = 1.0
 MAX_BACKOFF_SECONDS: Final = 30.0
 
-Key: TypeAlias = tuple[str, str]
+type Key = tuple[str, str]
 """Namespace and name; the namespace is empty for a cluster-scoped object."""
 
-Record = TypeVar("Record")
-Listener: TypeAlias = Callable[[Key, Record | None, Record | None], None]
+type Listener[Record] = Callable[[Key, Record | None, Record | None], None]
 """Called on the informer's thread with key, old record and new record.
 
 The old one is None for an addition, the new one for a deletion. It must not block or raise.
@@ -50,7 +47,7 @@ class ListWatcher(Protocol):
         """Open a watch with bookmarks."""
 
 
-class Informer(BackgroundThread, Generic[Record]):
+class Informer[Record](BackgroundThread):
     """A local cache of one kind's selected objects, kept current by a watch; thread-safe.
 
     Args:

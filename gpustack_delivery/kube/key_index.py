@@ -1,18 +1,12 @@
 """A secondary index for an informer: artifacts by digest, consumers by artifact."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable, Iterable
-from typing import Generic, TypeVar
 
 from gpustack_delivery.kube.informer import Key
 
-T = TypeVar("T")
-V = TypeVar("V", bound=Hashable)
 
-
-class KeyIndex(Generic[T, V]):
+class KeyIndex[T, V: Hashable]:
     """Maps index values to the keys of objects; thread-safe.
 
     Args:

@@ -8,8 +8,6 @@ so that the next leader starts at once.
 `FencedKube` checks `leading` before each write.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

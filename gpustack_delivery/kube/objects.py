@@ -1,7 +1,5 @@
 """Common reads and writes of Kubernetes objects; none of them uses an informer's cache."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from gpustack_delivery.api_types.artifact import ModelArtifact

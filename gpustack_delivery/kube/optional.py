@@ -4,8 +4,6 @@ Other projects define ModelDeployments, Instances and InstanceTypes. A 404 for t
 treated as an empty list and checked again periodically.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ A Status message may name namespaces and objects, so it goes only into an error'
 error's text is the status code and reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final, TypedDict
@@ -46,7 +44,7 @@ def decode(raw: bytes, shape: Any = Any) -> Json | None:
     """Decode a JSON object, or the fields that a TypedDict names; None for anything else."""
     try:
         body = msgspec.json.decode(raw, type=shape)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
     return body if isinstance(body, dict) else None
 

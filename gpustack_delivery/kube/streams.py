@@ -1,7 +1,5 @@
 """Reads the bodies of Kubernetes API responses, whole or line by line."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from contextlib import closing, suppress
 from ssl import SSLCertVerificationError
@@ -54,7 +52,7 @@ class ForwardedResponse:
         """Return the whole body and release the connection."""
         return drain(self._response)
 
-    def lines(self) -> Generator[bytes, None, None]:
+    def lines(self) -> Generator[bytes]:
         """Yield the body's lines as they come."""
         self._reading = True
         try:

@@ -5,8 +5,6 @@ address is tried in parallel every 250 ms, all within one timeout. Addresses tha
 race are tried last next time; the others keep the resolver's order, which spreads the load.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

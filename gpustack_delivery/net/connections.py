@@ -1,7 +1,5 @@
 """urllib3 connections that honor a deadline and can be aborted from another thread."""
 
-from __future__ import annotations
-
 import logging
 import queue
 import ssl

@@ -5,8 +5,6 @@ A socket timeout limits only the gap between two bytes. A server can evade it wi
 applies to everything the thread reads, including a proxy's response to CONNECT.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -89,8 +87,9 @@ class _LineReader:
         self.last = b""
 
     def readline(self, limit: int) -> bytes:
-        self.last = self._reader.readline(limit)
-        return self.last
+        line: bytes = self._reader.readline(limit)
+        self.last = line
+        return line
 
 
 class _DeadlineReader(io.RawIOBase):

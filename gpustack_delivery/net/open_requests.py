@@ -5,8 +5,6 @@ connections register their sockets with the `OpenRequest`. A request aborted bef
 fails as soon as it gets one. DNS lookups cannot be aborted; the resolver's timeout limits them.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The connection pools of the HTTP client: one TLS context, and connections that can be aborted."""
 
-from __future__ import annotations
-
 import ssl
 from http.cookiejar import DefaultCookiePolicy
 from typing import Any, Final

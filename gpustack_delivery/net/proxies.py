@@ -8,20 +8,18 @@ address or a name may have a port. `localhost` and loopback addresses never use 
 `api_types.no_proxy` parses the list, and accepts some other notations too.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Self, TypeAlias
+from typing import Final, Self
 from urllib.parse import urlsplit
 
 from gpustack_delivery.api_types.no_proxy import EVERY_HOST, read_hosts, split_port
 from gpustack_delivery.decisions.settings import HTTPS_PROXY
 from gpustack_delivery.errors import ConfigurationError
 
-_Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
-_Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
+type _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+type _Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 _PORTS: Final = {"http": "80", "https": "443"}
 
 

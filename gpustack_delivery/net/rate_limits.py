@@ -5,8 +5,6 @@ Hugging Face counts requests in five-minute windows and reports the remainder an
 this state, because servers count by credential or by address.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterator, Mapping
@@ -118,7 +116,7 @@ def _time_of(date: str | None, otherwise: float) -> float:
         if moment.tzinfo is None:
             moment = moment.replace(tzinfo=UTC)
         return moment.timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return otherwise
 
 

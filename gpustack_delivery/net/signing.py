@@ -1,16 +1,14 @@
 """The simplest implementations of `ports.Signer`: a bearer token, and no credential at all."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from gpustack_delivery.net.transport import CredentialError
 from gpustack_delivery.ports import Signer
 from gpustack_delivery.redaction import Token
 
-Credential: TypeAlias = Token | Signer | None
+type Credential = Token | Signer | None
 """What authenticates a request. A plain `Token` is sent as a `Bearer`."""
 TOO_LONG: Final = "the credential is too long for a header: its Secret must hold nothing else"
 # Servers drop the connection at a longer header, which would look like an outage.

@@ -5,8 +5,6 @@ again: a quick response to one call says nothing about the next, and a listing f
 its calls succeed.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import Final
 from urllib.parse import urlsplit

@@ -1,10 +1,8 @@
 """Certificate verification flags and error messages of the TLS clients.
 
-Python 3.13 rejects CAs that violate RFC 5280, such as those of EKS, older clusters and many
+Python rejects CAs that violate RFC 5280, such as those of EKS, older clusters and many
 companies. The RFC binds issuers, and no other client on a node enforces it, so strict mode is off.
 """
-
-from __future__ import annotations
 
 import ssl
 from typing import Final

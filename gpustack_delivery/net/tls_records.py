@@ -10,8 +10,6 @@ are tested, and the pointer is used only if the fields around it hold the expect
 other case, callers read record by record.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import ssl
@@ -59,7 +57,7 @@ def _load() -> Any:
             function = getattr(library, name)
             function.restype = result
             function.argtypes = arguments
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
     return library
 

@@ -1,7 +1,5 @@
 """What a Pod and the node's status are told when a source does not deliver."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from gpustack_delivery.api_types.sources import SourceKind

@@ -8,8 +8,6 @@ artifact that resolved only to its `expectedDigest` has no commit to list, so it
 manifest and the files from peers.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import random

@@ -4,8 +4,6 @@ It has a thread of its own, so that a slow or lost API server cannot delay a col
 costs one `statvfs` unless room is short, and writes nothing unless something has changed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from math import inf

@@ -9,8 +9,6 @@ The certificate is self-signed and generated at startup. That is enough because 
 numbers and send no secret.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

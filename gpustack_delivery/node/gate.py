@@ -5,8 +5,6 @@ reached the node. A download is also checked before it accepts a peer's listing,
 fetch a tree that its Pod would then be refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Runs the node plugin as a process: builds it from the flags, and stops it on a signal."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

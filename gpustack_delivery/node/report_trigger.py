@@ -1,7 +1,5 @@
 """A rate-limited trigger for reconciling the node's NodeModelStore."""
 
-from __future__ import annotations
-
 import threading
 from math import inf
 from typing import Final

@@ -9,8 +9,6 @@ An artifact with a Secret must still wait for kubelet, because only a mount call
 credential.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Connects a node to the sources, with one HTTP client for each version of `spec.hub`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

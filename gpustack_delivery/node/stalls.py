@@ -5,8 +5,6 @@ download counts as progressing only when the node holds more of it than at any e
 Pods began to wait. An attempt that fails, restarts and gets no further is therefore stalled.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ background thread tests that port, and repeats the test every minute while it fa
 never affects a download.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 from urllib.parse import urlsplit

@@ -16,15 +16,13 @@ square of the number of nodes. A node therefore first lists one page of `SMALL_F
   because a list from every node would add to an overload. The next lookup tries further plugins.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from math import inf
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -49,7 +47,6 @@ _LISTERS: Final = 3
 _API_SECONDS: Final = 10.0  # shorter than the timeout of a peer's request for a roster
 _UNREADABLE: Final = (KeyError, TypeError, ValueError, AttributeError)
 _log = logging.getLogger(__name__)
-Record = TypeVar("Record")
 
 
 @dataclass(slots=True)
@@ -347,7 +344,7 @@ def _read_store(store: Json) -> _Store:
     )
 
 
-def _read_all(bodies: Iterable[Json], read: Callable[[Json], Record]) -> Iterator[Record]:
+def _read_all[Record](bodies: Iterable[Json], read: Callable[[Json], Record]) -> Iterator[Record]:
     """Yield every object that can be parsed, and log the others."""
     for body in bodies:
         try:

@@ -4,8 +4,6 @@ They are validated when the plugin starts, and do not change while it runs. The 
 downloads from peers on and off is separate: it arrives in the node's NodeModelStore.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final

@@ -11,8 +11,6 @@ Only a node that reads from the origin does this. The nodes that follow it get t
    origin is asked for such a file only if no usable peer is left for it, or during a speed probe.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Container

@@ -12,8 +12,6 @@ A node that has never reported gets the whole timeout, unless the caller can do 
 then silent after a second too, and the rules do not see it.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress

@@ -21,8 +21,6 @@ download to be published holds a slot. An open file stays readable even if its t
 during the response.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
@@ -233,7 +231,7 @@ class PeerServer(Server):
         header = request.headers.get(PROGRESS_HEADER)
         try:
             wanted = msgspec.json.decode(header or "{}", type=ProgressRequest)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             raise HttpError(400, f"{PROGRESS_HEADER} cannot be read") from None
         if download is not None:
             progress = download.progress(wanted)

@@ -1,7 +1,5 @@
 """Maps the shares of `decisions.chain.shares` to the files of one download."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from gpustack_delivery.decisions.chain.shares import SHARES, Lease, may_fetch, split

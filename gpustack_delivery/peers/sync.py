@@ -5,8 +5,6 @@ plugin does. Each attempt calls `join`, which registers its download with the se
 object that chooses its sources. All attempts share one client and one directory of nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -3,8 +3,6 @@
 Nothing is taken from the payload before its signature has been verified.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ No error message quotes the Setting, because tenants read the errors and someone
 private key into it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from contextlib import suppress
@@ -195,7 +193,7 @@ def _public_key(pem: str) -> EllipticCurvePublicKey:
 def _authority(pem: str, subject: str) -> CertifiedSubject:
     try:
         issuers = tuple(x509.load_pem_x509_certificates(pem.encode()))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise ValueError("must have an authority of certificates in PEM") from None
     try:
         name = x509.Name.from_rfc4514_string(subject.removeprefix("subject=").strip(), _ATTRIBUTES)

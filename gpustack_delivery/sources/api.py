@@ -3,8 +3,6 @@
 Nothing is retried here; the caller decides when to retry.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import threading
@@ -385,7 +383,7 @@ def decode(response: HttpResponse, shape: type) -> Any:
     """
     try:
         value = json.loads(response.body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = None
     if not isinstance(value, shape):
         what = f"is {Cause.WEB_PAGE}" if is_web_page(response.headers) else "cannot be read"

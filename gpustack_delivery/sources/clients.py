@@ -1,7 +1,5 @@
 """The factory of the sources' clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Which files a repository keeps in Git LFS, by the rules of gitattributes(5)."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from collections.abc import Mapping, Sequence

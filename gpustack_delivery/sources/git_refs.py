@@ -5,8 +5,6 @@ first with capabilities after a NUL. An annotated tag has a second, peeled line 
 its commit. `HEAD` is ignored, so an unknown revision never resolves to the default branch.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Iterator, Mapping

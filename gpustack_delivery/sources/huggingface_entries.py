@@ -3,8 +3,6 @@
 All three forms yield the same manifest.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -43,7 +41,7 @@ def read_sibling(item: Mapping[str, Any]) -> ManifestEntry | None:
         large = item.get("lfs")
         if large:
             file["lfs"] = {"oid": large["sha256"], "size": large["size"]}
-    except (TypeError, KeyError):
+    except TypeError, KeyError:
         return None
     return _read_file(file)
 
@@ -111,5 +109,5 @@ def _read_file(item: Any) -> ManifestEntry:
         if lfs["size"] != size:
             raise invalid(f"the tree gives {path!a:.200} two sizes")
         return ManifestEntry(path, size, f"sha256:{lfs['oid']}")
-    except (TypeError, KeyError):
+    except TypeError, KeyError:
         raise unavailable(_UNREADABLE) from None

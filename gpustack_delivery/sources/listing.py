@@ -4,8 +4,6 @@ A mirror that ignores `recursive` returns folders without their content. Git has
 so a folder with no known entries is listed separately.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final

@@ -5,8 +5,6 @@ the public hub's links, and a hub behind a TLS proxy links to http or to an inte
 links are rewritten to the endpoint.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 from urllib.parse import urljoin, urlsplit
@@ -36,7 +34,7 @@ def next_page(endpoint: str, response: HttpResponse) -> str | None:
         url = urljoin(response.url, target)
         own = same_origin(endpoint, url) and urlsplit(endpoint).scheme == urlsplit(url).scheme
         known = urlsplit(url).hostname in _PUBLIC | {urlsplit(endpoint).hostname}
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise unavailable("the hub's link to the next page cannot be read") from None
     _, found, page = url.partition(API)
     if not (own or (found and known)):

@@ -6,8 +6,6 @@ really sends each one. A tenant may run the registry and claim any hash, so file
 to that registry and never match content from elsewhere.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator, Sequence
@@ -305,7 +303,7 @@ def _entry(layer: Any, registry: str) -> ManifestEntry:
         path = _path(notes)
         packed = _is_archive(layer["mediaType"], notes)
         readable = isinstance(path, str | None) and type(size) is int and is_digest(digest)
-    except (AttributeError, KeyError, TypeError):
+    except AttributeError, KeyError, TypeError:
         readable = False
     if not readable:
         raise invalid("the manifest has a layer without a type, a size or a SHA-256")

@@ -6,8 +6,6 @@ The token service and the targets of redirects must be the registry itself, or m
 option of the registry's entry in the Setting that lists the allowed registries.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64encode

@@ -10,8 +10,6 @@ slow server. While such requests keep being answered, the limit is extended by `
 at a time, up to `LONGEST_CALL_SECONDS`.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

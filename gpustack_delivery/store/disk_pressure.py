@@ -5,8 +5,6 @@ their speed. `Churn` tracks how much garbage collection removes, to see whether 
 small for the models in use.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Iterator

@@ -11,8 +11,6 @@ A missing or malformed record is read as None, and the caller decides what that 
 raises a HostError instead, so that a failing disk is never mistaken for a missing record.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import hashlib
@@ -22,7 +20,7 @@ import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -45,7 +43,6 @@ _NAME_BYTES: Final = 255
 _PATH_BYTES: Final = 4096
 _PATH_MARGIN_BYTES: Final = 448
 """How much longer a tree's paths may get in the trash or in a Hugging Face cache view."""
-_T = TypeVar("_T")
 _ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ELOOP})
 _CHUNK_BYTES: Final = 64 << 10
 _log = logging.getLogger(__name__)
@@ -196,7 +193,7 @@ def _set_folder_mode(folder: Path) -> None:
         set_mode(folder, FOLDER_MODE | found & stat.S_ISGID)
 
 
-def in_folders(path: Path, create: Callable[[], _T]) -> _T:
+def in_folders[T](path: Path, create: Callable[[], T]) -> T:
     """Call `create`. If the parent folders of `path` are missing, make them and call it again."""
     try:
         return create()

@@ -5,8 +5,6 @@ requests from peers tend to come in bursts, so they ask to keep the listing in m
 inspection drops it once no such caller has requested it for a minute.
 """
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Final

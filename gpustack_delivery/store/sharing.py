@@ -11,8 +11,6 @@ inode if the filesystem does not report locations. There are two exceptions. A f
 `MEASURED_FILES` files counts with its listed size, whatever it shares or its views have copied.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import defaultdict

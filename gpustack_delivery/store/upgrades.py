@@ -5,8 +5,6 @@ about older formats: how to convert partial downloads, which published files to 
 which values to assume for fields that older records lack.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -18,8 +18,6 @@ binds a `subPath` without the mounts below it, and earlier releases could not un
 temporary name and then renamed, so a mount never sees an incomplete view.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

@@ -13,8 +13,6 @@ lacks one of this replica's host names is reissued for the union of the names, s
 versions converge. The previous CA stays trusted while the other replicas reload.
 """
 
-from __future__ import annotations
-
 import base64
 import logging
 import re
@@ -161,7 +159,7 @@ class SharedSecret:
                 if secret is None:
                     return self._create()
                 return self._ensure_hosts(secret)
-            except (AlreadyExistsError, ConflictError):
+            except AlreadyExistsError, ConflictError:
                 continue  # another replica wrote first: read its certificate
         message = f"the Secret {self._name} changes faster than it can be read"
         raise ConfigurationError(message)

@@ -1,7 +1,5 @@
 """Counts unhealthy nodes, artifacts, Pods and Settings for the leader's metrics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Final, Protocol

@@ -5,8 +5,6 @@ SelfSubjectReview, or else a TokenReview of the worker's token. If both fail, th
 start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -33,7 +31,7 @@ def discover_username(kube: Kube, own_token: Callable[[], Token | None]) -> str:
         review: Mapping[str, Any] = kube.create(
             SELF_SUBJECT_REVIEWS, SELF_SUBJECT_REVIEWS.type_meta
         )
-    except (NotFoundError, ForbiddenError):
+    except NotFoundError, ForbiddenError:
         review = _review_token(kube, own_token())
     status = review.get("status") or {}
     username: str | None = (status.get("userInfo") or status.get("user") or {}).get("username")
@@ -50,7 +48,7 @@ def own_uid(kube: Kube) -> str | None:
     """Return the UID of the worker's account, which tenants cannot read; None if it is unknown."""
     try:
         review = kube.create(SELF_SUBJECT_REVIEWS, SELF_SUBJECT_REVIEWS.type_meta)
-    except (NotFoundError, ForbiddenError):
+    except NotFoundError, ForbiddenError:
         return None
     return review["status"]["userInfo"].get("uid") or None
 
@@ -61,5 +59,5 @@ def _review_token(kube: Kube, token: Token | None) -> Mapping[str, Any]:
     body = TOKEN_REVIEWS.type_meta | {"spec": {"token": token.reveal()}}
     try:
         return kube.create(TOKEN_REVIEWS, body)
-    except (NotFoundError, ForbiddenError):
+    except NotFoundError, ForbiddenError:
         return {}

@@ -3,8 +3,6 @@
 None of them is an error: the rest may be configured next, or the overlap may be intended.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

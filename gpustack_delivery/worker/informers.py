@@ -7,8 +7,6 @@ for an early image pull, Pods that the webhooks have labelled, and the `PodNeeds
 The CRDs of ModelDeployment, Instance and InstanceType need not be installed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -59,7 +57,7 @@ from gpustack_delivery.decisions.pods.pulling import (
 from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod
 from gpustack_delivery.decisions.pods.restarting import PodNeeds
 from gpustack_delivery.decisions.pods.status import has_ended
-from gpustack_delivery.kube.informer import Informer, ListWatcher, Record
+from gpustack_delivery.kube.informer import Informer, ListWatcher
 from gpustack_delivery.kube.optional import OptionalKinds
 from gpustack_delivery.ports import Clock, Kube, ListSelection
 from gpustack_delivery.redaction import Token
@@ -203,7 +201,7 @@ class Informers:
         self.secrets_in = secrets_in
         self._all: list[Informer[Any]] = []
 
-        def add(
+        def add[Record](
             resource: Resource,
             decode: Callable[[Json], Record],
             client: ListWatcher = kube,

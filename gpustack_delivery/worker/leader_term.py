@@ -4,8 +4,6 @@ Each term creates its own informers, and starts the controllers once all informe
 `start` does not block, and `stop` also works before the informers have synced.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

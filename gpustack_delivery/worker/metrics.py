@@ -3,8 +3,6 @@
 This is the worker's only importer of `prometheus_client`.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any, Final

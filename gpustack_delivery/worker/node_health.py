@@ -5,8 +5,6 @@ plugin. The leader therefore writes down when the grace period ends. The next le
 replicas and the commands read that, and so they all give the same answer.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from dataclasses import replace

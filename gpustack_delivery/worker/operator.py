@@ -8,14 +8,12 @@ own username, which the webhooks need. It does not start with an invalid configu
     worker.start()
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from gpustack_delivery.decisions.settings import unknown_seeds
 from gpustack_delivery.errors import ConfigurationError, ConflictError, UnreachableError
@@ -49,7 +47,6 @@ _EXPIRED_PAUSE_SECONDS: Final = 5.0
 _START_ATTEMPTS: Final = 30
 _START_PAUSE_SECONDS: Final = 2.0
 
-T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
@@ -268,7 +265,7 @@ class Worker:
             of_pods = self._options.pod_webhook_configuration
             inject_ca_into_webhooks(self._kube, name, ca_pem, of_pods)
 
-    def _with_retries(self, attempt: Callable[[], T]) -> T:
+    def _with_retries[T](self, attempt: Callable[[], T]) -> T:
         """Call a function, with bounded retries on UnreachableError and ConflictError."""
         for _ in range(_START_ATTEMPTS):
             try:

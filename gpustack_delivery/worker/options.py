@@ -1,7 +1,5 @@
 """The worker's options and their validation."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

@@ -4,8 +4,6 @@ The contract says that the plugin's certificate is self-signed and that any Pod 
 response. The client therefore verifies no certificate, sends no credential and uses no proxy.
 """
 
-from __future__ import annotations
-
 import http.client
 import ssl
 from contextlib import closing

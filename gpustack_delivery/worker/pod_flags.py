@@ -1,7 +1,5 @@
 """Flags for extra labels, annotations and pull Secrets on warm-up Pods."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Callable

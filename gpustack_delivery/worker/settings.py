@@ -5,8 +5,6 @@ A backup of the values, "the copy", is saved in annotations of the ValidatingWeb
 saves the copy, and reports problems in the log and as Events on the Secret.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Weights are not read: nodes verify them against the listed digests. Only a file 
 by Git's SHA-1 is fetched, to get its SHA-256.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -3,11 +3,8 @@
 Queries are rare, so no connection is kept and a new endpoint, proxy or CA applies at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
-from typing import TypeAlias
 
 from gpustack_delivery.api_types.node_store import (
     SourceAccess,
@@ -28,7 +25,7 @@ from gpustack_delivery.sources.api import named_endpoint
 from gpustack_delivery.sources.clients import new_client
 from gpustack_delivery.worker.token_services import TokenService, token_service
 
-OpenSourceClient: TypeAlias = Callable[
+type OpenSourceClient = Callable[
     [SourceKind, SourceAccess, str], AbstractContextManager[SourceClient]
 ]
 """Opens a source client, given the kind, the access settings and extra CA certificates (PEM)."""

@@ -5,8 +5,6 @@ finally proves that the credential can read the files. At a bucket or a registry
 one request per file, so it runs last, when every other check has passed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -5,8 +5,6 @@ configured, and redirects are not followed. Nothing here asks a metadata service
 a node or of the worker is never used.
 """
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from typing import ClassVar, Final

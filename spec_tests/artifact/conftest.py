@@ -1,7 +1,5 @@
 """Fixtures of the artifact tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from spec_tests.scenario import World, Worlds

@@ -1,7 +1,5 @@
 """artifact#resolution-and-revalidation: artifacts anchored by spec.expectedDigest."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import pytest

@@ -1,7 +1,5 @@
 """artifact#resolution-and-revalidation: sources that need no hub."""
 
-from __future__ import annotations
-
 import pytest
 
 from spec_tests.conditions import (

@@ -1,7 +1,5 @@
 """artifact#the-manifest-digest: the same files have the same digest wherever they live."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """artifact#resolution-and-revalidation: ModelScope, whose API is checked against git."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

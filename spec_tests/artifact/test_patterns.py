@@ -1,7 +1,5 @@
 """artifact#the-resource: which files an artifact keeps."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

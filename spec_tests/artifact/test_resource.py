@@ -1,7 +1,5 @@
 """artifact#the-resource: validation, defaults and immutability."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

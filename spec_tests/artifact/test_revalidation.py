@@ -1,7 +1,5 @@
 """artifact#resolution-and-revalidation: periodic checks, revocation and recovery."""
 
-from __future__ import annotations
-
 import math
 import socket
 from collections.abc import Iterator

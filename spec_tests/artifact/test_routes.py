@@ -1,7 +1,5 @@
 """artifact#resolution-and-revalidation: the worker's ways of reaching a hub, used together."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

@@ -1,7 +1,5 @@
 """artifact#resolution-and-revalidation: a missing Secret or token, and where a token goes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """artifact#the-resource: node counts and deletion protection."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """node-store#download-and-verification: backoff, cancellation and resume."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """node-store#references-restart-and-collection: what a collection removes, and when."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

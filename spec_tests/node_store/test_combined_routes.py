@@ -1,7 +1,5 @@
 """node-store#download-and-verification: the ways of reaching a source, used together."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator.hubs.proxy import Proxy

@@ -1,7 +1,5 @@
 """node-store#configuration-ownership: where a node's configuration comes from, and what is kept."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """node-store#configuration-ownership: the object's lifecycle and the status webhooks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial

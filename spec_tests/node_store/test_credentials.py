@@ -1,7 +1,5 @@
 """node-store#download-and-verification: where a mount's credential goes, and where never."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

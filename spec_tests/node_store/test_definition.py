@@ -1,7 +1,5 @@
 """node-store#the-resource: the CustomResourceDefinition of NodeModelStore."""
 
-from __future__ import annotations
-
 import pytest
 
 from spec_tests import contract

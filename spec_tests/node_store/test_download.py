@@ -1,7 +1,5 @@
 """node-store#download-and-verification: an attempt's hub requests and CSI responses."""
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

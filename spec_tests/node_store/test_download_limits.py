@@ -1,7 +1,5 @@
 """node-store#download-and-verification: the limits on a node's requests and bandwidth."""
 
-from __future__ import annotations
-
 import math
 from operator import attrgetter
 

@@ -1,7 +1,5 @@
 """node-store#failure-reasons: which reason a failure gets, where no other page tests it."""
 
-from __future__ import annotations
-
 from itertools import product
 from operator import attrgetter
 from typing import Final

@@ -1,7 +1,5 @@
 """node-store#the-resource: a spec or a CA ConfigMap that fails the plugin's own check."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """node-store: proxies and CAs, watermarks, and the size of the status."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """node-store#metrics: what the plugin's HTTPS port serves."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from functools import partial

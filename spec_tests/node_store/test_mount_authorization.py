@@ -1,7 +1,5 @@
 """node-store#mount-authorization: who may mount what, judged before the disk is touched."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """node-store#mounting-cached-weights: the volume as a Pod sees it."""
 
-from __future__ import annotations
-
 import stat
 from dataclasses import replace
 

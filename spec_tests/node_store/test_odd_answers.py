@@ -1,7 +1,5 @@
 """node-store#download-and-verification: right bytes that a hub sends in an unusual way."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

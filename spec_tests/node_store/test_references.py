@@ -1,7 +1,5 @@
 """node-store#references-restart-and-collection: what a mount holds, across restarts too."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Mapping
 from contextlib import suppress

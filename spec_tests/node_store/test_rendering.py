@@ -1,7 +1,5 @@
 """node-store#mounting-cached-weights, #requirements-and-limits: what consumers' Pods mount."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

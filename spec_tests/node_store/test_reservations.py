@@ -1,7 +1,5 @@
 """node-store#download-and-verification: reservations against the high watermark."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

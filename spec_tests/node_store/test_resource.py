@@ -1,7 +1,5 @@
 """node-store#the-resource: the content of a node's status."""
 
-from __future__ import annotations
-
 import math
 import re
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """node-store#the-resource: the worker writes the object too, so a status write can conflict."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator.faults import Conflict, Refuse

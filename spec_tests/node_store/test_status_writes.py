@@ -1,7 +1,5 @@
 """node-store#the-resource: when the plugin writes its status."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime

@@ -1,7 +1,5 @@
 """operations#where-the-configuration-comes-from: defaults from the worker's environment."""
 
-from __future__ import annotations
-
 import pytest
 
 from spec_tests.judging import WITH_ADDITION

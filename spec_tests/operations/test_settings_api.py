@@ -1,7 +1,5 @@
 """operations#where-the-configuration-comes-from: Settings as objects, validated when edited."""
 
-from __future__ import annotations
-
 import base64
 import re
 from functools import partial

@@ -1,7 +1,5 @@
 """operations#uninstall-and-moving-the-cache: what goes with the driver, and what stays."""
 
-from __future__ import annotations
-
 import pytest
 
 from spec_tests import contract

@@ -1,7 +1,5 @@
 """node-store#download-and-verification: an artifact that resolved to its own anchor."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

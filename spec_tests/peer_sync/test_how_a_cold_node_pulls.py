@@ -1,7 +1,5 @@
 """peer-sync#how-a-cold-node-pulls: peers first, every byte proven, and the hub gives one copy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from functools import partial

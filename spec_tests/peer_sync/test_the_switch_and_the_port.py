@@ -1,7 +1,5 @@
 """peer-sync#the-switch-and-the-port: off by port, or only pulling off by Setting."""
 
-from __future__ import annotations
-
 import pytest
 
 from spec_tests import contract

@@ -1,7 +1,5 @@
 """peer-sync#what-a-peer-serves: listings and files of published trees, and nothing else."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """peer-sync#what-the-status-and-metrics-say: where a tree's bytes came from."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pytest

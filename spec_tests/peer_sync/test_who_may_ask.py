@@ -1,7 +1,5 @@
 """peer-sync#who-may-ask: plugins' own tokens for this audience, and nobody else's."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

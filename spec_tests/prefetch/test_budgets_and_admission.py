@@ -1,7 +1,5 @@
 """prefetch#budgets-and-admission: quota accounting and admission."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

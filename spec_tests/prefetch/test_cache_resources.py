@@ -1,7 +1,5 @@
 """prefetch#cache-resources: ModelStore, ModelStoreBinding and ModelPrefetch."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import pytest

@@ -1,7 +1,5 @@
 """prefetch#pinning-and-expiry: pins and their TTL."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ The contract does not say how a node shows its flavor. So the tests of InstanceT
 type alone, and do not apply to an implementation that finds no node by these labels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """prefetch#status-and-views: what a prefetch says of its nodes, from their own reports."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

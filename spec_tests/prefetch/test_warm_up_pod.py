@@ -1,7 +1,5 @@
 """prefetch#the-warm-up-pod: the Pod that a prefetch creates on each node."""
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 import shutil

@@ -4,8 +4,6 @@ No target can try every rule, so the pages show an implementation's targets toge
 no report's own verdicts, and a pass on one target never hides a failure on another.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

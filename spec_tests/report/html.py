@@ -5,8 +5,6 @@ attachment and in the artifact viewer of a build server. The filters are radio b
 style sheet evaluates. Jinja escapes all text that comes from a report.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Links from a rule to our docs and to the published contract."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

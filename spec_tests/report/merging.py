@@ -1,7 +1,5 @@
 """Reads report.json files, and merges the reports of a run's parts into one."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Where a report comes from: the suite's version, its commit and a fingerprint of its tests."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -7,8 +7,6 @@ The verdicts come from the last complete run of the suite here,
 that the pages can be made again, and compared, without a run. `make docs` runs this module.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

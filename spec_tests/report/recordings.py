@@ -1,7 +1,5 @@
 """Generates docs/recordings.md's tables of recorded exchanges and the emulator's deviations."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Says what would complete a level that is incomplete."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 

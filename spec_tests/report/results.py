@@ -9,8 +9,6 @@ test, or if a rule that was expected to fail passes. A run that tried no rule an
 stopped each have their own exit status.
 """
 
-from __future__ import annotations
-
 import signal
 from collections import Counter
 from collections.abc import Generator, Iterator, Mapping

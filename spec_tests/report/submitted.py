@@ -4,8 +4,6 @@ A stored report is a statement about the implementation and the suite that it na
 of it comes from the report, so it stays the same when the tests or the programs change.
 """
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """A run in a few lines: which levels are met, and why rules were not tried."""
 
-from __future__ import annotations
-
 import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

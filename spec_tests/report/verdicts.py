@@ -1,7 +1,5 @@
 """Computes each rule's verdict: the worst outcome of its tests, in the order of `Verdict`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -3,8 +3,6 @@
 The format of report.json is stable, and docs/conformance-reports.md describes it.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """scheduling#placement-of-node-delivered-models: which nodes a Pod asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

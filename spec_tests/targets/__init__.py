@@ -4,8 +4,6 @@ A test asks for a condition, such as a full disk or a killed plugin, and each ta
 its own way. docs/specification.md describes the targets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, Protocol

@@ -3,8 +3,6 @@
 Faults that cannot be injected into another process, such as a failing fsync, raise `Unsupported`.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from abc import ABC, abstractmethod

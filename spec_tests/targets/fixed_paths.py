@@ -8,8 +8,6 @@ The links are never written to the machine's own folders. In a private mount nam
 folder is covered with a tmpfs that has the links and, as mounts, all that the folder had before.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

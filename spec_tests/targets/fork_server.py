@@ -11,8 +11,6 @@ Its optional `"network"` is the file of a network namespace that it enters.
 Run by `preloaded`, once for each process of the suite.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import importlib
@@ -28,7 +26,7 @@ from typing import Any, Final
 UMASK: Final = 0o022
 """That of a container. A stricter one of the suite's user would make a plugin's files private."""
 _PR_SET_PDEATHSIG: Final = 1
-_LIBC: Final = ctypes.CDLL(None, use_errno=True)
+_LIBC: Final = ctypes.CDLL(None)
 
 
 def main(modules: list[str]) -> None:
@@ -72,8 +70,8 @@ def _run_child(program: dict[str, Any]) -> int:
         if "files" in program:
             folder, descriptor = program["files"]
             os.dup2(os.open(folder, os.O_RDONLY), descriptor)
-        if "network" in program and _LIBC.setns(os.open(program["network"], os.O_RDONLY), 0):
-            raise OSError(ctypes.get_errno(), "the Pod's network cannot be entered")
+        if "network" in program:
+            os.setns(os.open(program["network"], os.O_RDONLY), os.CLONE_NEWNET)
         os.closerange(3, 64)
         os.chdir(program["folder"])
         os.environ.clear()

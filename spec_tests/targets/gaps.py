@@ -1,7 +1,5 @@
 """Collects the requests of the programs under test that the emulator does not implement."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

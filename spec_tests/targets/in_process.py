@@ -3,8 +3,6 @@
 They use real HTTP, TLS and gRPC. Only SIGKILL is simulated: see `_InProcessBackend.kill_plugin`.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import shutil

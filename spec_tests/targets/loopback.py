@@ -3,8 +3,6 @@
 Free ports stay free, parallel runs do not collide, and programs cannot reach other hosts.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

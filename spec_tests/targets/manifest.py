@@ -3,8 +3,6 @@
 docs/conformance-manifest.md describes the format. Unknown keys and placeholders are errors.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """The few requests of rtnetlink(7) that connect two network namespaces without the program ip."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

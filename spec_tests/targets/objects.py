@@ -1,7 +1,5 @@
 """Reads and renders the Kubernetes objects that a manifest lists."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from copy import deepcopy

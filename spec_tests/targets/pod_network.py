@@ -5,8 +5,6 @@ a veth pair into the suite's private namespace, which has the servers and routes
 Nothing has a name outside these namespaces, so the kernel removes it all when the processes end.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Checks of a manifest that run once, before any test."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

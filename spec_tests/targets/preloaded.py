@@ -1,7 +1,5 @@
 """The client of `fork_server`, for manifests with the key `preload`."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -7,8 +7,6 @@ clock that skips idle time. Others run in real time, where a step longer than `-
 `unsupported`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The programs under test as child processes, each with one log file for stdout and stderr."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Waits until a worker's controllers run. Its port may open long before its caches are ready."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final

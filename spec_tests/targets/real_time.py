@@ -1,7 +1,5 @@
 """Limits on how long a test may wait for programs that run on the system clock."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import math

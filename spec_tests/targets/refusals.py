@@ -1,7 +1,5 @@
 """Collects what the API server has refused the programs under test, and the kinds that it lacks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager

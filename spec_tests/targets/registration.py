@@ -1,7 +1,5 @@
 """The suite's substitute for the node-driver-registrar sidecar."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any

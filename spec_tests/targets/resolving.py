@@ -1,7 +1,5 @@
 """Lets the programs under test resolve a few names, without a change to the machine."""
 
-from __future__ import annotations
-
 import os
 import socket
 import tempfile

@@ -3,8 +3,6 @@
 A missing permission fails a test, but a needless one would go unnoticed without this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Prepares an emulated cluster before its worker starts."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Most Settings show in the nodes' specs, where a test waits for them. The others 
 the worker makes of a new object, so the test's next object is created when that time has passed.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 from typing import Any, Final

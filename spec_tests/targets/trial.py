@@ -7,8 +7,6 @@ once, with the exit status `TRIAL_FAILED`. With the status 0, each printed line 
 It is a separate process because it enters namespaces.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing, suppress
 from pathlib import Path

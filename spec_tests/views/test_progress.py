@@ -1,7 +1,5 @@
 """views#the-progress-subresource, views#authorization: how far a delivery is, and who may ask."""
 
-from __future__ import annotations
-
 import json
 import selectors
 import socket

@@ -1,7 +1,5 @@
 """views#table-columns: what `kubectl get` prints for the public API's resources."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

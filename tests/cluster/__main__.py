@@ -6,8 +6,6 @@ deletes its data.
 The exit status is 2 if a prerequisite is missing.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

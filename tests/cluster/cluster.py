@@ -1,9 +1,7 @@
 """Starts and stops a local cluster, and accesses it with kubectl and Helm."""
 
-from __future__ import annotations
-
-import ctypes
 import json
+import os
 import re
 import sys
 from collections import Counter
@@ -12,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from conformance.demo.weights import generate_model
 from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
@@ -23,8 +21,6 @@ from tests.cluster.waiting import eventually
 
 NAMESPACE: Final = "gpustack-system"
 RELEASE: Final = "gpustack-delivery"
-
-Result = TypeVar("Result")
 
 
 class Cluster:
@@ -92,12 +88,12 @@ class Cluster:
         self.set_setting("model-artifact-huggingface-endpoint", url)
         return url
 
-    def in_control_plane(self, action: Callable[[], Result]) -> Result:
+    def in_control_plane[Result](self, action: Callable[[], Result]) -> Result:
         """Call a function in the control plane's network namespace, which Pods can reach."""
 
         def enter_and_call() -> Result:
             with self.config.network(CONTROL_PLANE).open() as network:
-                assert ctypes.CDLL(None).setns(network.fileno(), 0) == 0
+                os.setns(network, os.CLONE_NEWNET)
             return action()
 
         with ThreadPoolExecutor(1) as thread:

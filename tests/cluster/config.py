@@ -4,8 +4,6 @@ The control plane and each node are "machines", each with its own network namesp
 addresses exist only inside those namespaces.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Mapping
@@ -193,7 +191,7 @@ class Config:
         try:
             pid = int((self.folder / f"{name}.pid").read_text())
             own = Path("/proc", str(pid), "ns", "net").samefile(self.network(machine))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0
         return pid if own else 0
 

@@ -4,8 +4,6 @@ Clients on this machine reach the API server by a relay on loopback, whose addre
 cluster's kubeconfig.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The `make cluster` demo: delivers a generated model to Pods on two nodes."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import time

@@ -5,8 +5,6 @@ python -m tests.cluster.enter COMMAND…
 For `make cluster` that is the control plane's network namespace, otherwise the current one.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

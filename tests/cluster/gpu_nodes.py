@@ -3,8 +3,6 @@
 docs/cluster.md names the documentation that each of them is from.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Final

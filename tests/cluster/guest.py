@@ -5,12 +5,11 @@ without KVM and without a network. It reads this host's files at /host, and `gue
 in a login session of its root user.
 """
 
-from __future__ import annotations
-
 import hashlib
 import platform
 import shlex
 import subprocess
+import sysconfig
 import tempfile
 from pathlib import Path
 from typing import Final
@@ -27,8 +26,9 @@ HOST_PACKAGES: Final = {
 _GUEST_PACKAGES: Final = (
     "linux-image-amd64 systemd-sysv systemd-resolved libpam-systemd login dbus udev apparmor",
     "conntrack containerd iproute2 iptables runc",
-    "python3-cryptography python3-msgspec python3-rich python3-typing-extensions python3-yaml",
 )
+_PYTHON: Final = sysconfig.get_python_version()
+"""The guest imports the packages of this environment, so it needs the same version."""
 _TIMEOUT_SECONDS: Final = 1800
 
 # The first serial port has the kernel's messages, the second the output, the third the exit status.
@@ -54,7 +54,7 @@ ln -s ../checks.service etc/systemd/system/multi-user.target.wants/
 """
 _LOGIN: Final = """\
 cd {checkout}
-python3 -u -m tests.cluster.guest_checks /cluster
+PYTHONPATH={packages} python3 -u -m tests.cluster.guest_checks /cluster
 """
 _KERNEL_FLAGS: Final = (
     "root=/dev/vda rw console=ttyS0 quiet panic=-1 cgroup_no_v1=all "
@@ -81,7 +81,8 @@ def run(config: Config, checkout: Path) -> bool:
         files = scratch / "files"
         files.mkdir()
         in_guest = shlex.quote(f"/host{checkout.resolve()}")
-        (files / "login.sh").write_text(_LOGIN.format(checkout=in_guest))
+        packages = shlex.quote(f"/host{sysconfig.get_path('purelib')}")
+        (files / "login.sh").write_text(_LOGIN.format(checkout=in_guest, packages=packages))
         _make_disk(config, files, scratch / "cluster.ext4")
         return _boot(config, system, scratch)
 
@@ -89,7 +90,7 @@ def run(config: Config, checkout: Path) -> bool:
 def _install_system(config: Config) -> Path:
     """Return the folder with the guest's kernel and root disk, which is made once."""
     packages = ",".join(" ".join(_GUEST_PACKAGES).split())
-    recipe = hashlib.sha256((packages + _SETUP).encode()).hexdigest()[:12]
+    recipe = hashlib.sha256((packages + _SETUP + _PYTHON).encode()).hexdigest()[:12]
     system = config.downloads / f"guest-{recipe}"
     if system.exists():
         return system
@@ -99,6 +100,7 @@ def _install_system(config: Config) -> Path:
         # A private mount namespace keeps mmdebstrap's mounts from leaking.
         install = ("unshare", "--mount", "mmdebstrap", *flags, "trixie", root)
         config.run(*install, what="installing the guest's Debian, once")
+        programs.install_python(root, _PYTHON)
         config.run("sh", "-ec", _SETUP, "sh", root)
         result = Path(name, "result")
         result.mkdir()

@@ -3,8 +3,6 @@
 Kubernetes is too slow under QEMU, so the checks test kubelet's requirements directly.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import sys

@@ -5,8 +5,6 @@ python hub.py ADDRESS FILE REPOSITORY…
 The URL is written to FILE. A repository is ORG/NAME=FOLDER, or ORG/NAME=600M for generated weights.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 import sys

@@ -4,8 +4,6 @@ Unpacking and deleting the images per node would dominate the run time. Hard lin
 containerd never modifies a layer.
 """
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 import subprocess

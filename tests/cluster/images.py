@@ -1,12 +1,11 @@
 """Builds the cluster's images as archives, without a registry.
 
-The product's base image is CLUSTER_PYTHON_IMAGE, or else Debian's Python from debootstrap. One
-helper image replaces all third-party images.
+The product's base image is CLUSTER_PYTHON_IMAGE, or else a Debian from debootstrap with the Python
+that the Dockerfile names, from conda-forge. One helper image replaces all third-party images.
 """
 
-from __future__ import annotations
-
 import os
+import re
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,13 +14,13 @@ from typing import Any, Final
 import yaml
 
 from gpustack_delivery.decisions.settings import WARMUP_IMAGE
+from tests.cluster import programs
 from tests.cluster.config import Config
 
 PAUSE: Final = "localhost/pause:1"
 """containerd's sandbox image."""
 _KEPT: Final = 4
 """How many of our image archives are kept; other clusters may not have loaded theirs yet."""
-_BASE: Final = "localhost/debian-python:3"
 _HELPER: Final = "localhost/helper:1"
 _HELPER_SCRIPT: Final = """\
 #!/bin/sh
@@ -67,7 +66,8 @@ def build(config: Config, checkout: Path) -> list[Image]:
     repository, others = _required_images(config, checkout)
     folder = config.downloads / "images"
     folder.mkdir(parents=True, exist_ok=True)
-    base = os.environ.get("CLUSTER_PYTHON_IMAGE") or _make_base(config)
+    python = _python_of(checkout)
+    base = os.environ.get("CLUSTER_PYTHON_IMAGE") or _make_base(config, python)
     mounts = [f"--volume={path}:{path}:ro" for path in _PIP if Path(path).exists()]
     with tempfile.TemporaryDirectory() as scratch:
         id_file = Path(scratch, "id")
@@ -82,7 +82,7 @@ def build(config: Config, checkout: Path) -> list[Image]:
         newest = sorted(folder.glob("product-*.tar"), key=lambda one: -one.stat().st_mtime)
         for old in newest[_KEPT:]:
             old.unlink(missing_ok=True)
-    helper = folder / "helper.tar"
+    helper = folder / f"helper-{python}.tar"
     if not helper.exists():
         context = config.downloads / "helper"
         context.mkdir(exist_ok=True)
@@ -113,22 +113,28 @@ def _images(item: dict[str, Any]) -> list[str]:
     return [container["image"] for container in (pod.get("spec") or {}).get("containers") or ()]
 
 
-def _make_base(config: Config) -> str:
-    if _has_image(config, _BASE):
-        return _BASE
+def _python_of(checkout: Path) -> str:
+    """Return the version of Python that a checkout's Dockerfile names, such as 3.15."""
+    [version] = re.findall(r"ARG PYTHON=\S*python:(3\.\d+)", (checkout / "Dockerfile").read_text())
+    return str(version)
+
+
+def _make_base(config: Config, python: str) -> str:
+    base = f"localhost/debian-python:{python}"
+    if _has_image(config, base):
+        return base
     folder = config.downloads / "debian"
-    if not (folder / "usr" / "bin" / "python").exists():
-        packages = "--include=python3,python3-venv,python-is-python3,ca-certificates"
-        config.run("rm", "-rf", folder)
-        # A private mount namespace keeps debootstrap's mounts from leaking.
-        make = ("unshare", "--mount", "debootstrap", "--variant=minbase")
-        config.run(*make, packages, "bookworm", folder, what="installing Debian, once")
-        config.run("sh", "-c", f"rm -rf '{folder}'/var/cache/apt/* '{folder}'/var/lib/apt/lists/*")
+    config.run("rm", "-rf", folder)
+    # A private mount namespace keeps debootstrap's mounts from leaking.
+    make = ("unshare", "--mount", "debootstrap", "--variant=minbase", "--include=ca-certificates")
+    config.run(*make, "bookworm", folder, what="installing Debian, once")
+    config.run("sh", "-c", f"rm -rf '{folder}'/var/cache/apt/* '{folder}'/var/lib/apt/lists/*")
+    programs.install_python(folder, python)
     file = config.downloads / "debian.Dockerfile"
     file.write_text("FROM scratch\nCOPY . /\n")
-    _buildah(config, "build", "-f", file, "-t", _BASE, folder, what="packing Debian, once")
+    _buildah(config, "build", "-f", file, "-t", base, folder, what="packing Debian, once")
     config.run("rm", "-rf", folder)
-    return _BASE
+    return base
 
 
 def _has_image(config: Config, image: str) -> bool:

@@ -1,7 +1,5 @@
 """Creates a kind cluster with fake GPU nodes, installs the chart and runs the conformance suite."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Helpers for the tests that follow the manual on a real cluster."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Stopping a node kills it without a graceful shutdown, and keeps its disk.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -178,7 +176,7 @@ def enter(config: Config, node: int) -> list[str]:
         parent = config.require_running(name(node), name(node))
         try:
             return Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
-        except (FileNotFoundError, ProcessLookupError):  # the next poll says why it has ended
+        except FileNotFoundError, ProcessLookupError:  # the next poll says why it has ended
             return []
 
     first = eventually(children, "the node has a process")[0]

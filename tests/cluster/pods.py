@@ -1,7 +1,5 @@
 """Builds test Pods and reads their output."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any

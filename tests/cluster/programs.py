@@ -7,8 +7,6 @@ wrong version; system tools come from Debian packages.
 sets up anything, so this module needs only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys
@@ -75,6 +73,8 @@ def obstacles(config: Config) -> list[str]:
         lacking.append(str(error))
     if not shutil.which("micromamba") and not _complete(found):
         lacking.append(_without_kubernetes(config, "micromamba is not on PATH"))
+    if not shutil.which("micromamba") and not os.environ.get("CLUSTER_PYTHON_IMAGE"):
+        lacking.append("the base image needs micromamba on PATH, or a name in CLUSTER_PYTHON_IMAGE")
     return lacking
 
 
@@ -105,6 +105,18 @@ def install(config: Config, extra: Mapping[str, str]) -> list[str]:
             what="installing Debian packages",
         )
     return packages
+
+
+def install_python(root: Path, version: str) -> None:
+    """Add a Python to a Debian's root folder, in /usr/local as in Docker's official images."""
+    prefix = root / "usr" / "local"
+    try:
+        conda.install(prefix, f"python={version}", mounted_at=Path("/usr/local"))
+    except conda.NotInstalled as error:
+        raise ClusterUnavailable(f"Python {version} cannot be installed: {error}") from error
+    # Those images trust the system's CAs.
+    (prefix / "ssl" / "cert.pem").unlink()
+    (prefix / "ssl" / "cert.pem").symlink_to("/etc/ssl/certs/ca-certificates.crt")
 
 
 def _path() -> str:

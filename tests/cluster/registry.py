@@ -1,7 +1,5 @@
 """A real image registry, Debian's `docker-registry`, behind a slow link to a cluster."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

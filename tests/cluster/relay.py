@@ -3,8 +3,6 @@
 python relay.py FD HOST PORT
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import sys

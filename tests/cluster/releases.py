@@ -1,7 +1,5 @@
 """The released versions, for upgrade and rollback tests."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from pathlib import Path

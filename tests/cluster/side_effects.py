@@ -1,7 +1,5 @@
 """Checks that cluster features unrelated to the product keep working."""
 
-from __future__ import annotations
-
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Delivery from MinIO on a real cluster: a signed model, and login with a ServiceAccount token."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """End-to-end model delivery on a real cluster."""
 
-from __future__ import annotations
-
 import hashlib
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Nodes with the labels, the resources and the taint of real GPU nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

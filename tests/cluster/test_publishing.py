@@ -4,8 +4,6 @@ The checkout is a miniature with the real chart. Its image has one file, so that
 build without an emulator or a network. The setup of the cluster tests installs Buildah.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A healthy, absent, hung or restarting worker does not disturb the rest of the cluster."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator

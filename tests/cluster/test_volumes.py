@@ -1,7 +1,5 @@
 """Volumes that name their artifact, on a real cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL, PULL_POD_LABEL

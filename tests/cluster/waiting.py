@@ -1,10 +1,8 @@
 """Polling with a long timeout and backoff, since each poll may start a process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain, repeat
-from typing import Final, TypeVar
+from typing import Final
 
 from spec_tests import waiting
 from tests.progress import STEPS
@@ -17,10 +15,8 @@ PAUSE_SECONDS = 0.5
 
 _PAUSES: Final = (0.02, 0.05, 0.1, 0.2)
 
-Found = TypeVar("Found")
 
-
-def eventually(
+def eventually[Found](
     condition: Callable[[], Found | None],
     what: str,
     instead: Callable[[], object] = lambda: "nothing",

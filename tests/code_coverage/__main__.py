@@ -4,8 +4,6 @@ Run it in the repository's root. SPEC is the folder with the data of the specifi
 OTHER that of further tests. The combined data is written to FOLDER.
 """
 
-from __future__ import annotations
-
 import io
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """Checks that the tests of a rule execute every function that cites the rule."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

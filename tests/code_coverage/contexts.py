@@ -3,8 +3,6 @@
 The root conftest.py loads it while coverage is measured.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import pytest

@@ -1,7 +1,5 @@
 """A replay session with the API aggregation layer and a fake aggregated API server behind it."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Iterator

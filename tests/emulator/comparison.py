@@ -5,8 +5,6 @@ emulator's when it first appears, and that pairing must then hold in both direct
 that should keep its resourceVersion or uid is still checked.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

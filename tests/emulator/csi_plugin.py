@@ -3,8 +3,6 @@
 By default it bind-mounts its own folder at the target.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

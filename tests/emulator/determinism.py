@@ -10,8 +10,6 @@ that differs from the first one. The digest of the log tells whether runs of oth
 other machines, wrote the same.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """A minimal Kubernetes client that sends HTTPS requests and reads watches, given a kubeconfig."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Runs the real kubectl, and compares the objects it prints."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -87,5 +85,5 @@ def is_subset(wanted: object, found: object) -> bool:
     if isinstance(wanted, dict) and isinstance(found, dict):
         return all(is_subset(value, found.get(key)) for key, value in wanted.items())
     if isinstance(wanted, list) and isinstance(found, list):
-        return len(wanted) == len(found) and all(map(is_subset, wanted, found))
+        return len(wanted) == len(found) and all(map(is_subset, wanted, found, strict=True))
     return wanted in (found, {})

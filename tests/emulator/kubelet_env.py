@@ -1,7 +1,5 @@
 """An emulated cluster with a fake CSI plugin, for comparisons with recordings of a real kubelet."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

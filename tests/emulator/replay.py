@@ -5,8 +5,6 @@ headers and body or watch events. Hooks, by exchange name, supply the setup and 
 writes that a recording omits. Exchanges in `deviations.yaml` are strict expected failures.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterable, Mapping

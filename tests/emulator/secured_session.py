@@ -4,8 +4,6 @@ A header stands in for the recorded client certificates. Recorded tokens are pla
 issued token takes the next one, and a hook chooses the one that a request sends.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """API servers without access control, and objects for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

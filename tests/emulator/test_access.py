@@ -1,7 +1,5 @@
 """Tests the cases of RBAC, tokens and webhooks that no recording of a real server covers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests API aggregation: APIService conditions, merged discovery and proxied watches."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

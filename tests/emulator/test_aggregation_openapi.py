@@ -1,7 +1,5 @@
 """The OpenAPI documents of extension servers are indexed, proxied and merged."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

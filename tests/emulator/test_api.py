@@ -1,7 +1,5 @@
 """Concurrent writes, watches and the bounded history."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

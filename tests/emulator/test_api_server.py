@@ -1,7 +1,5 @@
 """The API over HTTP: many watches, shutdown and internal errors."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

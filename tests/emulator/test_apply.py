@@ -1,7 +1,5 @@
 """Tests server-side apply and field ownership."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

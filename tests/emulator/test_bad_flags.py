@@ -1,7 +1,5 @@
 """Invalid values for the flags of the emulator."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

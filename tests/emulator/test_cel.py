@@ -1,7 +1,5 @@
 """Evaluation and compile errors of CEL."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

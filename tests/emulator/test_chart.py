@@ -1,7 +1,5 @@
 """The chart renderer's subset of Helm's templates."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from textwrap import dedent

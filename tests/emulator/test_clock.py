@@ -1,7 +1,5 @@
 """Tests that the manual clock stops at each deadline, and waits there until threads are idle."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

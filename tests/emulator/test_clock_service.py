@@ -1,7 +1,5 @@
 """Tests a manual clock that several processes share, and that any of them can advance."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -1,7 +1,5 @@
 """`Cluster`: its lifecycle, kubeconfigs, nodes and dump."""
 
-from __future__ import annotations
-
 import json
 import stat
 import subprocess

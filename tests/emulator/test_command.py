@@ -1,7 +1,5 @@
 """The commands `up` and `hub serve`."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

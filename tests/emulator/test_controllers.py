@@ -1,7 +1,5 @@
 """Retries and races of the garbage collector and the namespace and CRD controllers."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

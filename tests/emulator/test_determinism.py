@@ -1,7 +1,5 @@
 """With the same seed, a scenario writes the same objects at the same times."""
 
-from __future__ import annotations
-
 from tests.emulator.determinism import difference, event_log
 
 

@@ -1,7 +1,5 @@
 """Discovery and OpenAPI compared with the recording, for the resources that are served."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests the emulated disk's usage, filesystems and injected failures."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

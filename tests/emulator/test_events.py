@@ -1,7 +1,5 @@
 """Events are counted, combined and rate-limited as by Kubernetes' own components."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator import Cluster

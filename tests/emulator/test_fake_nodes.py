@@ -1,7 +1,5 @@
 """Tests fake nodes, which have a node's API objects but no running kubelet."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Injected cluster faults, as an HTTPS client sees them."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 
@@ -126,7 +124,7 @@ def _ended(watch: http.client.HTTPResponse) -> bool:
     """Return whether a watch has ended: cleanly, or with its connection."""
     try:
         return event(watch) is None
-    except (http.client.HTTPException, OSError):
+    except http.client.HTTPException, OSError:
         return True
 
 

@@ -1,7 +1,5 @@
 """The emulator's Python API still accepts the arguments of its first release."""
 
-from __future__ import annotations
-
 import pytest
 import requests
 

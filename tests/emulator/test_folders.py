@@ -1,7 +1,5 @@
 """Removing a cluster's folder without root."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The real Helm installs, upgrades and uninstalls our chart on an emulated cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Tests edge cases of the emulator's HTTP server."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Tests how the emulator detects that all threads are idle."""
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor

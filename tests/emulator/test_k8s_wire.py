@@ -1,7 +1,5 @@
 """Kubernetes protobuf: bodies as kubectl and Go clients send them."""
 
-from __future__ import annotations
-
 import base64
 import gc
 import gzip

@@ -1,7 +1,5 @@
 """Tests the cases of defaulting and validation that no recording of a real server covers."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

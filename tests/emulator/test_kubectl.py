@@ -1,7 +1,5 @@
 """The real kubectl works against the emulator without warnings."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Compares mount failures, restarts and timeouts with recordings of a real kubelet."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

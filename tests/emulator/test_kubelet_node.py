@@ -1,7 +1,5 @@
 """kubelet's node objects, configz and Pod statuses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Publishing and unpublishing an ephemeral volume, compared with a real kubelet."""
 
-from __future__ import annotations
-
 import errno
 import json
 import stat

@@ -1,7 +1,5 @@
 """Plugin registration, compared with a real kubelet."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator.contracts import Json

@@ -1,7 +1,5 @@
 """requiresRepublish and tokenRequests, compared with a real kubelet."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """kubelet with failing drivers, disks and API servers."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path

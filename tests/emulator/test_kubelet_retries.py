@@ -1,7 +1,5 @@
 """Retries by gRPC code, compared with a real kubelet."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

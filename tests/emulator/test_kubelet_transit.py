@@ -1,7 +1,5 @@
 """The manual clock stands still while gRPC carries a call of kubelet, although no thread runs."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

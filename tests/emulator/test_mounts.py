@@ -1,7 +1,5 @@
 """Tests the emulated mount table, and the kernel's if the process may mount."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node is lost, deleted and re-registered, compared with a real control plane."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from emulator.contracts import Json

@@ -1,7 +1,5 @@
 """JSON patch, merge patch and strategic merge patch on plain documents."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

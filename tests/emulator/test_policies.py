@@ -1,7 +1,5 @@
 """Tests ValidatingAdmissionPolicies: actions, failure policies and unsupported features."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests the emulated scheduler's node affinity operators and tolerations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

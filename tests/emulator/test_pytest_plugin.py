@@ -1,7 +1,5 @@
 """Tests the pytest plugin from a separate project that imports only the emulator."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every recorded exchange is replayed or listed as a deviation."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import json

@@ -1,7 +1,5 @@
 """The TCP relay: forwarding, cutting, holding and restoring."""
 
-from __future__ import annotations
-
 import hashlib
 import http.client
 import threading

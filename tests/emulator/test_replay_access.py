@@ -1,7 +1,5 @@
 """Replays the recordings of errors, tokens, reviews, node identities and admission policies."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

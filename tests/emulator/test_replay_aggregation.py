@@ -1,7 +1,5 @@
 """Replays the recording of APIServices and of the requests that reach an extension server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

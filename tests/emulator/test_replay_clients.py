@@ -3,8 +3,6 @@
 The recording has only methods, paths and statuses; the request bodies are supplied here.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

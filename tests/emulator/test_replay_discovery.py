@@ -1,7 +1,5 @@
 """Replays the health checks and the new CRD of the discovery recording."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Replays the recording of garbage collection and of terminating namespaces and CRDs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Replays the requests and outcomes of admission webhooks."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass, field

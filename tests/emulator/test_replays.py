@@ -1,7 +1,5 @@
 """Replays the API server's recordings; hooks create the objects that they assume."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any

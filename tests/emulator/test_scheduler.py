@@ -1,7 +1,5 @@
 """Node selection and unschedulable Pods."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Where a Service's port leads."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

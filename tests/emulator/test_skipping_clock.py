@@ -1,7 +1,5 @@
 """The clock that runs in real time and skips ahead."""
 
-from __future__ import annotations
-
 import math
 import threading
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Property tests of paginated lists and watches."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Every TCP connection of the emulator sets TCP_NODELAY."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

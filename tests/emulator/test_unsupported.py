@@ -1,7 +1,5 @@
 """Unsupported requests get an explicit error and change nothing."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -6,8 +6,6 @@ are required, and the fields of a newer version.
 Run `python -m tests.emulator.type_table` to update it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -3,8 +3,6 @@
 Its address is replaced by the recorded one before a comparison.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import threading

@@ -3,8 +3,6 @@
 python job.py MODEL [REVISION]
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

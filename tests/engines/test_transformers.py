@@ -1,7 +1,5 @@
 """Real transformers loads the demo's model from the kernel's mounts; `make engines` runs this."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 `changed` and `test` fail if a part failed. `gate` and `periodic` also fail if one could not run.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re
@@ -58,7 +56,7 @@ class _Refused(Exception):
 def _changed(args: argparse.Namespace) -> int:
     try:
         files = changed_files(args.since)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         raise _Refused(f"git finds no commit {args.since!r} here: run `make test`") from None
     if not files:
         raise _Refused(f"no file differs from {args.since}: name an earlier commit with SINCE=")

@@ -1,7 +1,5 @@
 """Chooses the tests that concern a change, for `make changed`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Asks git about the checkout in the current folder."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 
@@ -15,7 +13,7 @@ def clean_commit(*, with_docs: bool = False) -> str:
     try:
         changes = _git("status", "--porcelain", "--untracked-files=normal", "--", *paths)
         commit = _git("rev-parse", "HEAD")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
     return "" if changes else commit[:12]
 

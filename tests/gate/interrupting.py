@@ -3,8 +3,6 @@
 SIGTERM would not do: make passes it on to a recipe's shell, but the shell not to its programs.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The runner names a file in an environment variable, and the check appends lines to it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The budgets are for two cores of a Xeon without SHA extensions, the slowest mach
 measured. The gate's are full, so a new part has to displace an old one into the periodic table.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 
@@ -107,7 +105,6 @@ PERIODIC: Final = (
     Part("upgrades", 25, needs=_MOUNTS),
     Part("coverage", 70, needs=_MOUNTS),
     Part("lowest", 5),
-    Part("newest", 25),
     Part("walk", 5),
     # `slow` runs the smaller fleets.
     Part("network", 10, """network PYTEST_ARGS="-k '33-nodes or 200-nodes'" """),

@@ -1,7 +1,5 @@
 """The last result of each periodic piece, in a file of its own that is committed."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

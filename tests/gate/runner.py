@@ -1,7 +1,5 @@
 """Runs the `make` command of a check, and derives its result from its status and its skips."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Stores the conformance reports of a periodic piece in docs/."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

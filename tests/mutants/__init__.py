@@ -8,8 +8,6 @@ Every function under `@breaks` in a module of this package is a mutant; there is
 One under `@keeps` is a legal variant, with which the contract's tests of its rules must pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib import import_module
 from pkgutil import iter_modules

@@ -5,8 +5,6 @@ without the mutant, and the mutant counts as caught only if it passes. Each fail
 the author of an implementation would see it, so that its wording can be reviewed.
 """
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

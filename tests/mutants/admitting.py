@@ -1,7 +1,5 @@
 """Mutants of artifact admission."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gpustack_delivery.api_types.resources import SECRETS

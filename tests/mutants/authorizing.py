@@ -1,7 +1,5 @@
 """Mutants of mount authorization."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Mutants of the cache's garbage collection and disk capacity limits."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

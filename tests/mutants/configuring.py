@@ -1,7 +1,5 @@
 """Mutants of node configuration from Settings, ModelStores and kubelet's thresholds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

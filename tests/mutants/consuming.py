@@ -1,7 +1,5 @@
 """Mutants of consumer Pod rendering."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gpustack_delivery.decisions import health

@@ -1,7 +1,5 @@
 """Mutants of the plugin's metrics."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from prometheus_client import Counter

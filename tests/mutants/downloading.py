@@ -1,7 +1,5 @@
 """Mutants of downloads and publications."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote

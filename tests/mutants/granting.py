@@ -1,7 +1,5 @@
 """Mutants of the admission of ModelStoreBindings and ModelPrefetches, and of their quotas."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, MODEL_STORE_BINDINGS, Resource

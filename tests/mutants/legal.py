@@ -1,7 +1,5 @@
 """Variants of the product that the contract allows. A rule that fails for one asks too much."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from typing import Any

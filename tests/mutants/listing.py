@@ -1,7 +1,5 @@
 """Mutants of the hub clients and of manifests."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import replace
 from fnmatch import fnmatchcase
@@ -136,7 +134,7 @@ def stops_stars_at_slashes(pattern: str, path: str) -> bool:
         return path.startswith(pattern)
     wanted = pattern.split("/")
     segments = path.split("/")
-    return len(wanted) == len(segments) and all(map(fnmatchcase, segments, wanted))
+    return len(wanted) == len(segments) and all(map(fnmatchcase, segments, wanted, strict=True))
 
 
 def _change_entries(patch: Patch, change: Any) -> None:

@@ -1,7 +1,5 @@
 """Mutants of mounts and references."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path

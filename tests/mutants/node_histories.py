@@ -1,7 +1,5 @@
 """Mutants of the plugin that show only with several Pods or downloads, over time, or on updates."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

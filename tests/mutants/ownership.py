@@ -1,7 +1,5 @@
 """Mutants of the NodeModelStore controller and of the status webhooks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

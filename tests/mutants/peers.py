@@ -1,7 +1,5 @@
 """Mutants of node-to-node sync."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Mutants of the chart's rendered objects: RBAC, webhook configurations and CRDs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.mutants.seams import Patch, breaks, change_chart

@@ -1,7 +1,5 @@
 """Mutants of node status reporting."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `Mutant` record and the patches that several mutants share."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass

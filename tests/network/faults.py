@@ -5,8 +5,6 @@ a sample with real plugins. Both compare a fleet with the same history without p
 `test_without_ranges.py` runs the rows of `WITHOUT_RANGES` with the real scheduler.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from math import inf

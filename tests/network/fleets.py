@@ -7,8 +7,6 @@ The rules may be tuned with `TUNING_SEEDS`. Leave `RESERVED_SEEDS` to `make benc
 whether the tuning holds for fleets that nobody has looked at.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 from statistics import median

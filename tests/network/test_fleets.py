@@ -1,7 +1,5 @@
 """Uneven fleets, deaths and zones in the simulator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from statistics import fmean
 

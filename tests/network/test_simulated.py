@@ -1,7 +1,5 @@
 """Simulates each network fault of `faults.TABLE` in fleets with and without peer sync."""
 
-from __future__ import annotations
-
 import random
 from math import inf
 

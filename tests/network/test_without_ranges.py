@@ -1,7 +1,5 @@
 """Network faults stay within time and traffic limits if the source ignores HTTP Range headers."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.download.source import Body

@@ -8,8 +8,6 @@ exit status is 1 if a limit is missed, or if another tool stays several times sl
 plugin uses kernel mounts, so this needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Options and helpers shared by all measurements."""
 
-from __future__ import annotations
-
 import math
 import random
 import tempfile
@@ -10,7 +8,7 @@ from concurrent.futures import Executor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from tests.performance.builds import Build
 
@@ -18,8 +16,6 @@ OURS: Final = "ours"
 OUTLIER_FACTOR: Final = 2
 """A baseline run this many times slower than usual is repeated, since it would flatter us."""
 _NOISE_SECONDS: Final = 1.0  # the shortest runs vary by that factor on a quiet machine too
-
-Run = TypeVar("Run")
 
 
 class Disturbed(Exception):
@@ -67,7 +63,7 @@ class Bench:
             self.log(f"{what}: round {number + 1} of {self.rounds}")
             yield number
 
-    def compare(
+    def compare[Run](
         self,
         what: str,
         sides: Mapping[str, Callable[[], Run]],

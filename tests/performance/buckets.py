@@ -1,7 +1,5 @@
 """Benchmarks delivery from MinIO over a limited link against S3 clients that verify no SHA-256."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """What a benchmark runs: the code of a checkout, configured by the values of a chart."""
 
-from __future__ import annotations
-
 import compileall
 import shlex
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ costs them a few milliseconds. All of them write to the same kind of filesystem 
 from the same server, and start with an empty destination.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -4,8 +4,6 @@ In each round every client downloads once, in random order, to an empty tmpfs. O
 compares the plugin's CPU time with the lower bound from `floors`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

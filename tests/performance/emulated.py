@@ -6,8 +6,6 @@ The clients are minimal and run in separate processes, so with two cores the ser
 bottleneck. Missing a target is not an error.
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 import json

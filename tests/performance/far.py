@@ -3,8 +3,6 @@
 The network is the bottleneck and not the CPU, so these results carry over to a large node.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import sys

@@ -4,8 +4,6 @@ The links determine the time, so most rows have one round. The baseline is `snap
 each node.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -7,8 +7,6 @@ on the destination filesystem. The data is random, because zeros map to a single
 the CPU cache.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -5,8 +5,6 @@ memory takes several times as long. A client that starts right after another's f
 would thus be faster than one that first has to load.
 """
 
-from __future__ import annotations
-
 import mmap
 from collections.abc import Iterator
 from contextlib import contextmanager

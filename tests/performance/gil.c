@@ -15,13 +15,13 @@ struct gil { pthread_cond_t dropped; pthread_mutex_t mutex; pthread_cond_t taken
 struct account { int64_t takes, nanoseconds; };
 
 struct account *gil_accounts;
-static _Thread_local int current;
-static _Thread_local int64_t held_since;
+static thread_local int current;
+static thread_local int64_t held_since;
 
-static int64_t cpu_time(void) {
+static int64_t cpu_time() {
     struct timespec now;
     clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
-    return now.tv_sec * INT64_C(1000000000) + now.tv_nsec;
+    return now.tv_sec * INT64_C(1'000'000'000) + now.tv_nsec;
 }
 
 /* Books the time so far, and selects the account for this thread's further use of the GIL. */

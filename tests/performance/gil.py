@@ -7,8 +7,6 @@ with the bytes. The rest, such as polls and requests, mostly grows with time, so
 overstates what it costs per GiB.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os
@@ -45,7 +43,8 @@ class Usage(NamedTuple):
 def prefix(folder: Path) -> tuple[str, ...]:
     """Compile gil.c, and return a command prefix that runs a plugin with its GIL use counted."""
     library, source = folder / "gil.so", Path(__file__).with_suffix(".c")
-    subprocess.run([COMPILER, "-O2", "-shared", "-fPIC", "-o", library, source], check=True)  # noqa: S603 - our own source
+    flags = ("-std=c23", "-O2", "-shared", "-fPIC")
+    subprocess.run([COMPILER, *flags, "-o", library, source], check=True)  # noqa: S603 - our own source
     return ("env", f"LD_PRELOAD={library}", sys.executable, __file__, str(folder))
 
 
@@ -80,7 +79,7 @@ def main() -> int:
             folder.stat()  # drops the GIL once
         probed = usage(folder, os.getpid())
         if not (_PROBES <= probed.other_takes < 1.1 * _PROBES and probed.other_nanoseconds):
-            sys.exit("gil.c does not recognize this interpreter's GIL: use CPython 3.11")
+            sys.exit("gil.c does not recognize this interpreter's GIL: use CPython 3.15")
         for owner, name in ((RangeReader, "_read_piece"), (Pool, "_work"), (writing, "_copy_file")):
             _charge_to_bytes(counter, owner, name)
         # Checkpoints are as far apart as in a shard of 5 GB.

@@ -1,7 +1,5 @@
 """Throughput of the resumable SHA-256, compared with hashlib."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The CSI client is a separate process, so it does not share the GIL with the hub or the benchmark.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -11,8 +11,6 @@ reads one JSON object a line from standard input, until an empty one, and answer
                                                   each call once; answers with the seconds in all
 """
 
-from __future__ import annotations
-
 import json
 import queue
 import sys

@@ -1,7 +1,5 @@
 """Benchmarks of fleets too large to run: simulated downloads, and peer lookups by 1,000 nodes."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import closing

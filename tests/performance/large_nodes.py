@@ -4,8 +4,6 @@ Each connection is limited so far that even 64 of them leave two cores mostly id
 determine the time, so one round is enough.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -6,8 +6,6 @@ hub runs in the benchmark's own namespace, behind the same kind of link.
 Only this process holds the namespaces open, so they cannot outlive it.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import threading

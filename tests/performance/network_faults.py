@@ -4,8 +4,6 @@ The fault never ends. During it the nodes download one model with peer sync, and
 without. The hub's own link has room for all of them.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import threading

@@ -4,8 +4,6 @@ A connection inherits its listener's pacing rate, which the kernel's TCP then en
 limit applies to the emulated hub, to MinIO and to a plugin, and no relay competes for the cores.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket

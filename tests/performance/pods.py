@@ -4,8 +4,6 @@ Twenty Pods on two nodes each wait for a different model, which takes 5 to 180 s
 bandwidth limit. The overhead is the first CSI call, the mount and the container start.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import shutil

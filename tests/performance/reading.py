@@ -4,8 +4,6 @@ The baseline is aria2c with 8 connections, `sha256sum --check`, and the same rea
 of filesystem.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

@@ -3,8 +3,6 @@
 `python -m tests.performance.real_models` prints the table of docs/large-nodes.md.
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """Bytes downloaded twice after the plugin is killed."""
 
-from __future__ import annotations
-
 import random
 import re
 from typing import Any, Final

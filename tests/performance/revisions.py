@@ -1,7 +1,5 @@
 """The cost of a second revision that differs from a cached one in one small file."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 

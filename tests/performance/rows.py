@@ -5,8 +5,6 @@ baseline. It must hold on any CPU, so a time is limited only against a baseline 
 and that is never another tool. Rows without a limit are informational.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from statistics import median

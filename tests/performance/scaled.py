@@ -5,8 +5,6 @@
 A disk rate of 0 is unlimited.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

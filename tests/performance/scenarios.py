@@ -1,7 +1,5 @@
 """The models that the benchmarks download: how many files they have, and of what size."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Measures how much faster four nodes download than one if the hub limits connections or nodes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit

@@ -3,8 +3,6 @@
 python slow_sync.py FILE_WITH_THE_SECONDS gpustack-delivery model-manager ...
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

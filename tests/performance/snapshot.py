@@ -5,8 +5,6 @@
 prints one JSON line: seconds and CPU seconds of the call, without the imports.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

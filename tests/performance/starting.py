@@ -1,7 +1,5 @@
 """Plugin startup time with many and with few cached trees."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import time

@@ -4,8 +4,6 @@ Plugins start from the conformance manifest, with the chart's RBAC, kernel mount
 tmpfs. The benchmark calls their CSI sockets and reads their resource usage from the kernel.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -4,8 +4,6 @@ The links determine the time, so one round is enough. Each node has a link of 10
 hub's own link has room for all of them.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

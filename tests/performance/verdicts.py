@@ -1,7 +1,5 @@
 """Repeats a measurement until its limits are decided, and compares it with an earlier release."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final

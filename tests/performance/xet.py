@@ -5,8 +5,6 @@ number, in the hub and in both clients, while delays and timers stay. The second
 of the full size on a node whose link and cores keep up.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections.abc import Callable

@@ -5,8 +5,6 @@ A Xet client asks for a token, and then for the *reconstruction* of a range of a
 xorb of its own, and its chunks are not compressed.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Renders our chart with the emulator's renderer and with Helm."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ It writes its username and what it sees of its mounted files to the file in its 
 first requests any further arguments as API paths, and exits if one of them fails.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

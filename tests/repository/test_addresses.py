@@ -1,7 +1,5 @@
 """Nothing leads to a repository, package or image of this project: none is published."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from functools import cache

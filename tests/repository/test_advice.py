@@ -1,7 +1,5 @@
 """Tests what the suite tells an implementer: how to complete a level, and why a test failed."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The product reads Kubernetes' collections whole: one page passes every test with few objects."""
 
-from __future__ import annotations
-
 import ast
 from typing import Final
 

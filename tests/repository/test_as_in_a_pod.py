@@ -3,8 +3,6 @@
 Each test runs in a process of its own, because the target enters private namespaces.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """`make changed` chooses the tests of the changed folders and of the rules that they cite."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

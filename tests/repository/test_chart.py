@@ -1,7 +1,5 @@
 """Helm and the emulator render the chart identically, and its RBAC permissions are minimal."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """The chart accepts values in the forms that people write, or explains what is wrong with them."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

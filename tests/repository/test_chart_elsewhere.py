@@ -1,7 +1,5 @@
 """The chart on managed clusters, beside the Cluster Autoscaler, and under a parent chart."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Properties of the chart that matter only on a real cluster."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Mapping

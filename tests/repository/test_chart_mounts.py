@@ -1,7 +1,5 @@
 """The plugin's host mounts, wherever the cache and its disk lie relative to kubelet's directory."""
 
-from __future__ import annotations
-
 from pathlib import PurePosixPath
 from subprocess import CalledProcessError
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Pools divide the nodes among the plugin's DaemonSets, and give each its own values."""
 
-from __future__ import annotations
-
 from itertools import product
 from subprocess import CalledProcessError
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Our values files and the manual's snippets combine with a user's own values, in any order."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """`make setup` finds Helm and kubectl by version, and skips those that are unavailable."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

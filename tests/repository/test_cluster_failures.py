@@ -3,8 +3,6 @@
 The nodes are real, but their programs are scripts.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

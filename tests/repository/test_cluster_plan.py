@@ -1,7 +1,5 @@
 """A run on a cluster is planned from the tests' markers."""
 
-from __future__ import annotations
-
 import ast
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """How a run on a cluster changes the installation, and how its parts' results are merged."""
 
-from __future__ import annotations
-
 import inspect
 from argparse import Namespace
 from unittest.mock import MagicMock, Mock

@@ -1,7 +1,5 @@
 """`make coverage` measures subprocesses, and checks minimum coverage and cited rules."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

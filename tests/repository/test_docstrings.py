@@ -1,7 +1,5 @@
 """Checks that the exceptions and modules named in docstrings exist."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import re

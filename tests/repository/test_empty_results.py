@@ -1,7 +1,5 @@
 """No function of the product returns an empty text to mean "no problem", "none" or "unknown"."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Tests the patches that inject faults into the Go example, and how they are built."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

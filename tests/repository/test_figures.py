@@ -1,7 +1,5 @@
 """Tests of how the benchmark decides its limits, and stores and shows its results."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from dataclasses import replace

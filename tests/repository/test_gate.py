@@ -1,7 +1,5 @@
 """Tests `make test`, `make gate` and `make periodic`, with stubs for the targets that they run."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

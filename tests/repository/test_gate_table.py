@@ -1,7 +1,5 @@
 """The tables of `make gate` and `make periodic` keep to their limits, and lose no check."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

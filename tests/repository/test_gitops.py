@@ -1,7 +1,5 @@
 """The GitOps page's objects for Flux and Argo CD avoid what stops or misleads those tools."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

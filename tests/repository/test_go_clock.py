@@ -1,7 +1,5 @@
 """Tests `clock = "go"`, with which the suite skips time in unmodified Go programs."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

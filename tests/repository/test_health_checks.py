@@ -1,7 +1,5 @@
 """Evaluates the Argo CD and Flux health checks of docs/gitops.md on the worker's statuses."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The Dockerfile agrees with the lock files and the chart."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 

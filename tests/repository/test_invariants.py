@@ -1,7 +1,5 @@
 """The suite's invariants catch an invalid write to an object, even if it is corrected later."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, nullcontext
 from types import SimpleNamespace
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """The commands that `make kind` runs, tested with fakes of Docker, kind, kubectl and Helm."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The chart's memory request covers its download streams, by default and on large nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Parsing and preflight checks of an implementation's manifest."""
 
-from __future__ import annotations
-
 import os
 import tomllib
 from dataclasses import replace

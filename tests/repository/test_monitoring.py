@@ -1,7 +1,5 @@
 """The chart's alerts, PodMonitor and dashboard."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

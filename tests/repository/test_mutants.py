@@ -1,7 +1,5 @@
 """Checks that every rule has a mutant (a deliberate bug), and tests the mutant runner."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Evaluates the chart's NetworkPolicies against the manual's table of connections."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

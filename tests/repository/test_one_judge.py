@@ -4,8 +4,6 @@ A NodeModelStore keeps its last report after its plugin has died, so a reader th
 its word sends Pods to a node that mounts nothing. A new reader should call `mountable_models`.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Only `store/ingest.py` can make a file count as verified, and only its result is published."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

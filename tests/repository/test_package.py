@@ -1,7 +1,5 @@
 """The built package is complete and works outside the repository."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 Each block runs as if pasted: in a shell that carries on after an error.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

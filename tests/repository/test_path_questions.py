@@ -1,7 +1,5 @@
 """The product asks about paths through `host.paths`, which tells a missing file from an error."""
 
-from __future__ import annotations
-
 import ast
 from typing import Final
 

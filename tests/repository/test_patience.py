@@ -1,7 +1,5 @@
 """The suite waits for a worker to start and to reload Settings, and reports refused requests."""
 
-from __future__ import annotations
-
 import json
 import math
 import ssl

@@ -1,7 +1,5 @@
 """How the suite adapts the installed plugin's Pod for a test on a real cluster."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from unittest.mock import Mock, patch
 from urllib.parse import urlsplit

@@ -3,8 +3,6 @@
 Each test runs in a process of its own, because the target enters private namespaces.
 """
 
-from __future__ import annotations
-
 import shutil
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How the processes target runs programs: the served clock and idle detection."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

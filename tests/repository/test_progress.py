@@ -1,7 +1,5 @@
 """Long steps of the Makefile's targets show what they do, and short ones stay silent."""
 
-from __future__ import annotations
-
 import io
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that a failure which one test has proven shows everywhere, whatever else happens."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree
 
 import pytest

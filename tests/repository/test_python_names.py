@@ -1,7 +1,5 @@
 """docs/python.md lists the public Python names, each with all of its arguments."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import pkgutil

@@ -1,7 +1,5 @@
 """The manual's recipes for other tools avoid what those tools are known to refuse."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

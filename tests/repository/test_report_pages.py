@@ -1,7 +1,5 @@
 """Tests of the HTML report, and of the pages that show several reports together."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """After a restart, the specification's tests go on only when the new worker acts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

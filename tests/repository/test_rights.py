@@ -1,7 +1,5 @@
 """Which permissions the suite counts as granted."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator.cluster import Cluster

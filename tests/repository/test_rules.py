@@ -1,7 +1,5 @@
 """Every rule is implemented and tested, and the generated docs are current."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """The measurement of one worker with many nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest.mock import Mock
 

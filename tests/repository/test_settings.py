@@ -1,7 +1,5 @@
 """Names the step that was forgotten when a Setting or a kind of source was added."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import reduce
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """The in-process target's SIGKILL leaves the cache as a real one would."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from spec_tests.targets.in_process import copy_cache

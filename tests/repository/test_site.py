@@ -1,7 +1,5 @@
 """The manual builds as a site that needs no network."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Limits on the size of folders, files and functions."""
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the suite's pytest plugin (markers, verdicts and reports) with four sample rules."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from xml.etree import ElementTree

@@ -1,7 +1,5 @@
 """Tests of how the suite computes verdicts, merges reports and words its failures."""
 
-from __future__ import annotations
-
 import json
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks the GitHub workflows and the action for mistakes that actionlint cannot find."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

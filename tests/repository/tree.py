@@ -1,7 +1,5 @@
 """Reads and parses the repository's source files once for all tests that inspect them."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass

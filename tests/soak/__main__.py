@@ -17,8 +17,6 @@ of which the seed chooses what fits in that time; --full runs them to their ends
 All modes run even if one fails. The exit status is then 1, with the seed and the kill plans.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import random

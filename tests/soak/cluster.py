@@ -1,7 +1,5 @@
 """The emulated API server and hub of the soak, with a NodeModelStore and some models."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Set
 from contextlib import ExitStack

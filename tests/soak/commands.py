@@ -8,8 +8,6 @@ The plugin and the commands are real processes, and either may be killed at a st
 - While a plugin runs, a command itself changes nothing in `published/` and `trash/`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -6,8 +6,6 @@ mount then gets is compared with the files. The store's tasks run on the caller'
 position is the same call in every run. Instead of hubs and peers, cases call `Ingest.range`.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import random

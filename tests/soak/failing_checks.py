@@ -6,8 +6,6 @@ unchanged and mountable, and none may have been reported as damaged. All work ru
 thread.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A disk that fails one chosen system call, and a cache whose work runs on the caller's thread."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -11,8 +11,6 @@ After a restart:
 - There is no trash, no half-written record, no unmarked tree and at most one partial per digest.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Set
@@ -195,7 +193,7 @@ def _has_marker(folder: Path) -> bool:
     """Return whether a folder has a completion marker for the digest that it is named after."""
     try:
         marker = json.loads((folder / "marker").read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return bool(marker["digest"] == f"sha256:{folder.name}")
 

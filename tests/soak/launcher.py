@@ -8,8 +8,6 @@ pieces, short timeouts, the hooks of `steps` and mutants are patched into the fo
 mounts vanish with the namespace when this process exits.
 """
 
-from __future__ import annotations
-
 import ctypes
 import importlib
 import json

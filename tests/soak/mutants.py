@@ -4,8 +4,6 @@ The launcher patches a mutant into its forks. `proving` runs each one and expect
 one specific invariant.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

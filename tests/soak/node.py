@@ -4,8 +4,6 @@
 if there is one, checks the invariants, starts a plugin with the next kill plan, and checks again.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

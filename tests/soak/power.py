@@ -12,8 +12,6 @@ name unless the target is replaced, and the file has not both. Each name of a fi
 survives or not by itself, as a copy.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Checks that the soak catches every mutant, by the invariant that it breaks."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable

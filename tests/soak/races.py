@@ -5,8 +5,6 @@ so attempts are cancelled. Each Pod checks its mount twice, and all mounts are c
 kill.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Callable, Iterator

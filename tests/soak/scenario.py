@@ -1,7 +1,5 @@
 """The scenario that the soak repeats, and the choice of steps at which the plugin is killed."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

@@ -8,8 +8,6 @@ itself SIGKILL.
 With a journal, the wrapped fsync also records what it made durable, for `power`.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Follows the tutorial word for word; `make tutorial` runs this."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -3,8 +3,6 @@
 Tests can write to the store directly, inspect the calls and inject errors.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

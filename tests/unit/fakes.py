@@ -1,7 +1,5 @@
 """Fakes of the clock, mounts and disk in `gpustack_delivery.ports`, and small test helpers."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import json

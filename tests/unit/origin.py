@@ -4,8 +4,6 @@ The handler gets the request and the connection, and may write any bytes, even i
 server only accepts, parses headers and records requests. Use it as a context manager.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl
@@ -13,7 +11,7 @@ import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Self, TypeAlias
+from typing import Self
 
 from gpustack_delivery.httpd.certificates import Authority, server_context
 
@@ -93,7 +91,7 @@ def _pump(source: socket.socket, sink: socket.socket) -> None:
             sock.shutdown(socket.SHUT_RDWR)
 
 
-Handler: TypeAlias = Callable[[ReceivedRequest, ResponseWriter], object]
+type Handler = Callable[[ReceivedRequest, ResponseWriter], object]
 HANG_UP = "hang up"
 """A handler returns this to have its connection closed."""
 

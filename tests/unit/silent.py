@@ -1,7 +1,5 @@
 """A TCP server that never responds."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """A network failure gets the same cause and remedy for every server and every kind of request."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Callable, Iterator

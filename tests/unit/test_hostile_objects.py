@@ -4,8 +4,6 @@ The fields are taken from the schemas in chart/crds, so new ones are covered aut
 No stored object may cause an unexpected exception in the worker or a plugin.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 from collections.abc import Callable, Iterator

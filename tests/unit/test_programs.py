@@ -1,7 +1,5 @@
 """An end-to-end spec test against real processes, on the manual and the system clock."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Redaction under concurrency, which depends on the Python version's `weakref`."""
 
-from __future__ import annotations
-
 import sys
 
 from gpustack_delivery.redaction import WITHHELD, Token, redact

@@ -3,8 +3,6 @@
 A process must exit before its requests time out, and within a Pod's grace period.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

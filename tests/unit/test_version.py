@@ -1,7 +1,5 @@
 """The version has the Git commit as a suffix, unless that commit is tagged as the release."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """The kubectl commands and manifests in the docs work on an emulated cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

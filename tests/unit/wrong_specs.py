@@ -1,19 +1,17 @@
 """Generates invalid specs of every kind from its CRD's schema and valid examples."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.api_types.wire import camel_case
 from gpustack_delivery.decisions.settings import NODE_FIELDS
 from tests.unit.emulated_kube import definitions
 
-Step: TypeAlias = str | int
-FieldPath: TypeAlias = tuple[Step, ...]
+type Step = str | int
+type FieldPath = tuple[Step, ...]
 DIGEST: Final = "sha256:" + "0" * 64
 ODD: Final = "模\n\x1b[31m\N{RIGHT-TO-LEFT OVERRIDE}\0"
 SELECTOR: Final = {

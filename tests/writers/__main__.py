@@ -6,8 +6,6 @@ Hours are simulated time. The same seed repeats the same steps. A mutant is a wo
 updates, and its walk must fail.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import sys

@@ -1,7 +1,5 @@
 """Random writes by other clients, and random API server faults."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final

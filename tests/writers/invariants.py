@@ -1,7 +1,5 @@
 """The invariants of a converged cluster, computed only from its objects."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final

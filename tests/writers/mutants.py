@@ -1,7 +1,5 @@
 """Deliberate bugs that make the worker lose updates, to show that `make walk` detects them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

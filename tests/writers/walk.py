@@ -4,8 +4,6 @@ Each step is a write by another client, an API server fault, a restart or a lead
 then waits for convergence without further events, so that nothing hides a lost update.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """`source.s3`: how a prefix of a bucket is named, and how Secrets hold its credential."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`source.azureBlob`: how a prefix of a container is named, and how Secrets hold its credential."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final

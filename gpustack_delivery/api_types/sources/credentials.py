@@ -1,7 +1,5 @@
 """Reads a Secret's credential as one `Token`, which only the source's client parses."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

@@ -3,8 +3,6 @@
 Nothing here is verified, and a tenant can write any of these values.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping
@@ -44,7 +42,7 @@ def claims_of(token: Token) -> Mapping[str, object]:
     payload = payload.replace("-", "+").replace("_", "/")
     try:
         claims = json.loads(base64.b64decode(f"{payload}=="))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     if not isinstance(claims, dict):
         return {}

@@ -1,7 +1,5 @@
 """The kinds of source. Each has one record with everything specific to it except its client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -6,8 +6,6 @@ keys `token` and `password` say nothing about a Secret's purpose, so their value
 server only if the Secret names it in the `SEND_TO` annotation or is recognizably made for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

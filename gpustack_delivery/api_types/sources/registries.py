@@ -1,7 +1,5 @@
 """`source.oci`: how an artifact in a registry is named, and how Secrets hold a login."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re
@@ -132,7 +130,9 @@ def _covers(key: str, repository: str) -> bool:
     # As for kubelet, * stands for one label of the host name.
     labels = host.split(".")
     own_labels = own_host.split(".")
-    matches = len(labels) == len(own_labels) and all(map(fnmatchcase, own_labels, labels))
+    matches = len(labels) == len(own_labels) and all(
+        map(fnmatchcase, own_labels, labels, strict=True)
+    )
     return (matches or host == own_host) and (not path or f"{own_path}/".startswith(f"{path}/"))
 
 

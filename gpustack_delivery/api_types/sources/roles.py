@@ -1,7 +1,5 @@
 """The annotations with which a Secret asks the worker for the short-lived keys of a role."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from contextlib import suppress

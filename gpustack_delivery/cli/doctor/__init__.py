@@ -9,8 +9,6 @@ with --strict. `cluster` and `node` list the checks in their order, and `finding
 reports its result.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

@@ -3,8 +3,6 @@
 The certificate that the worker generates for itself does not expire.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from typing import Final
 

@@ -3,8 +3,6 @@
 The checks of the API server, the webhooks and the public API are also defined here.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

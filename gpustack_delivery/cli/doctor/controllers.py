@@ -3,8 +3,6 @@
 It reads the worker's log, because the metrics count failures but do not name their objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

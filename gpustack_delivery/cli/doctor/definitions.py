@@ -3,8 +3,6 @@
 Helm never upgrades CRDs, and an older one silently drops the fields that it does not know.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path

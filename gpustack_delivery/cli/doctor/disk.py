@@ -4,8 +4,6 @@ A model is synced to disk before it is mounted, so a cold start takes at least t
 divided by this rate.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from contextlib import suppress

@@ -6,8 +6,6 @@ does not stop the others. A check with several results yields them instead, and 
 `check_each`.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

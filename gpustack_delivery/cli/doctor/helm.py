@@ -1,7 +1,5 @@
 """Reads Helm's record of a release, which says what an installation consists of."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

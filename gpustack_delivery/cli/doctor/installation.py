@@ -5,8 +5,6 @@ label, and takes the expected ones from Helm's record of the release. Without su
 the `INSTALLED_WITH` annotation of the chart's workloads, which has only kinds and names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property

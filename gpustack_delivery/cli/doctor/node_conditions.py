@@ -1,7 +1,5 @@
 """Reports the nodes that are down or short of disk, ahead of the checks that show the symptoms."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Lists of cluster objects that several checks need; each list is read once, on first use."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import cached_property
 from typing import Final

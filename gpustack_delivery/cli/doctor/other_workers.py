@@ -4,8 +4,6 @@ Two workers run the same controllers. Each one's status webhook admits only its 
 so they refuse each other's status writes and no ModelArtifact resolves any more.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from gpustack_delivery.api_types.resources import VALIDATING_WEBHOOKS

@@ -1,7 +1,5 @@
 """Prints findings within the terminal's width: no word is split, and no command is wrapped."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import textwrap

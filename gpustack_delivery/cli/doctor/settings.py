@@ -5,8 +5,6 @@ value in force from its own copy; see `decisions.kept_settings`. The administrat
 store the value again or reset the Setting.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections.abc import Iterator, Mapping

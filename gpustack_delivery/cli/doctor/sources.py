@@ -3,8 +3,6 @@
 Hubs redirect large files to another host, which firewall rules often miss.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import closing

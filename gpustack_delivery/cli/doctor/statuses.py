@@ -4,8 +4,6 @@ The constants list the healthy states instead of the faulty ones, so a condition
 added later is reported without a change here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 

@@ -3,11 +3,9 @@
 The chart's Pods stay ready when one of these is broken, so their readiness does not reveal it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from gpustack_delivery.api_types.resources import (
     CONFIG_MAPS,
@@ -32,7 +30,7 @@ from gpustack_delivery.cli.shell import command
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
 
-Permission: TypeAlias = tuple[str, Resource, str, bool]
+type Permission = tuple[str, Resource, str, bool]
 """A verb, a resource, a subresource, and whether it applies only in the release namespace."""
 
 # A sample of each ServiceAccount's permissions. The chart grants these, whatever its values are.

@@ -1,7 +1,5 @@
 """Checks that the Pods of the worker and the model-manager exist and are ready."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Final

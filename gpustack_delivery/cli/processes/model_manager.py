@@ -1,9 +1,6 @@
 """`gpustack-delivery model-manager`: the flags of the node plugin; `node.process` runs it."""
 
-from __future__ import annotations
-
 import argparse
-import importlib
 import os
 
 from gpustack_delivery.api_types.plugin_pods import SECURE_PORT
@@ -12,6 +9,9 @@ from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.peers.options import AUTHENTICATIONS, TOKEN_FILE
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import absolute_path, add_log_argument, whole_number
+
+# --help and usage errors do not wait for this import.
+lazy from gpustack_delivery.node import process
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -109,5 +109,4 @@ def _add_peer_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Run the plugin until a signal stops it, on the machine's clock unless another is given."""
-    # Imported late, so that --help and usage errors are fast.
-    return int(importlib.import_module("gpustack_delivery.node.process").run(args, clock))
+    return process.run(args, clock)

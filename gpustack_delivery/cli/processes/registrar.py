@@ -1,7 +1,5 @@
 """`gpustack-delivery registrar`: registers the node plugin with kubelet, as its own process."""
 
-from __future__ import annotations
-
 import argparse
 import threading
 from pathlib import Path

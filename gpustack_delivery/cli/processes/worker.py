@@ -1,9 +1,6 @@
 """`gpustack-delivery worker`: the flags of the worker; `worker.process` runs it."""
 
-from __future__ import annotations
-
 import argparse
-import importlib
 
 from gpustack_delivery.httpd import wildcard_address
 from gpustack_delivery.kube.leader import LEASE_SECONDS, MAX_LEASE_SECONDS
@@ -11,6 +8,9 @@ from gpustack_delivery.ports import Clock
 from gpustack_delivery.terminal import add_log_argument, whole_number
 from gpustack_delivery.worker.options import MIN_LEASE_SECONDS, TOKEN_FILE
 from gpustack_delivery.worker.pod_flags import add_pod_arguments
+
+# --help and usage errors do not wait for this import.
+lazy from gpustack_delivery.worker import process
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -121,5 +121,4 @@ def _add_serving_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Run the worker until a signal stops it; `clock` defaults to the system clock."""
-    # Imported late, so that --help and usage errors are fast.
-    return int(importlib.import_module("gpustack_delivery.worker.process").run(args, clock))
+    return process.run(args, clock)

@@ -4,8 +4,6 @@ It keeps waiting through any problem that can still resolve, including an object
 yet. It fails at once if an object can never become ready.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Sequence
 from contextlib import closing

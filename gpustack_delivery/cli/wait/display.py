@@ -1,7 +1,5 @@
 """Shows the progress of `wait` and `pull`: as live bars on a terminal, otherwise as plain lines."""
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ The caller needs only the permission to get those objects. The artifact, its `pr
 and the Pod's Events add detail if the caller may read them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Reads and sets an artifact's Resolved and Degraded conditions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

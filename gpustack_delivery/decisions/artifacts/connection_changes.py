@@ -8,8 +8,6 @@ failed trial only sets Degraded. The artifact's revalidations keep their times, 
 revoke it, so that the administrator has until the next one to undo the change.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

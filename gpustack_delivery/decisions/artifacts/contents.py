@@ -4,8 +4,6 @@ A model hub's repository is laid out for loading. A bucket holds whatever an upl
 include, such as a `.git` folder, training checkpoints or an archive that was never unpacked.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final

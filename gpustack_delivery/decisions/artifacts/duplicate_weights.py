@@ -5,8 +5,6 @@ therefore count as a copy only under a name that a known loader looks for, and a
 A format is left out together with the files by which engines detect it, or not at all.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections import defaultdict

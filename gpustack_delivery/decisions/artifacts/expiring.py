@@ -1,7 +1,5 @@
 """Warns that an artifact's credential is about to expire, before the source starts refusing it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -6,8 +6,6 @@ few useless requests. If a node reports a failed download, a Pod is probably wai
 and the pause is shortened to between one and ten minutes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import (

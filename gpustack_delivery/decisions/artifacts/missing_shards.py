@@ -5,8 +5,6 @@ prove nothing: some complete models have fewer shards than their names say. They
 a series that no index covers, such as a split GGUF file, and that warning is worded as a guess.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence, Set
@@ -56,7 +54,7 @@ def describe_missing_shards(
     for index in indexes[:_MAX_INDEXES]:
         try:
             named = _named_by(index.path, read(index))
-        except (DeliveryError, OSError):
+        except DeliveryError, OSError:
             break
         folder = _folder_of(index.path)
         if named.isdisjoint(paths) and folder in with_weights:

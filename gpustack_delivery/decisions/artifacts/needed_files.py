@@ -6,8 +6,6 @@ their weights. A path that ends in a slash is a folder that was not listed, beca
 keep nothing in it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence, Set
 from typing import Final

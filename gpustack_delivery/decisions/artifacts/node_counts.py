@@ -3,8 +3,6 @@
 No node is named, because tenants can read the result in an artifact's status.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,9 +1,6 @@
 """The outcomes of an artifact's resolution steps, the input of `resolution.conclude`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.settings import REVOKE_ON
@@ -55,7 +52,7 @@ class StepSuccess:
     """A step succeeded without data, as when an access check passes or a claim exists."""
 
 
-Outcome: TypeAlias = StepFailure | ResolvedRevision | StepSuccess
+type Outcome = StepFailure | ResolvedRevision | StepSuccess
 
 
 def without_foreign_refusal(outcome: Outcome) -> Outcome:

@@ -10,8 +10,6 @@ therefore cost one request each per interval, however often the Secret changes o
 restarts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

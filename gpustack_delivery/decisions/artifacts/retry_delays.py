@@ -5,8 +5,6 @@ scan. A fresh refusal is therefore asked about every minute. The delay then grow
 spare the source's rate limit and its owner's bill.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import DEGRADED, RESOLVED, ArtifactStatus

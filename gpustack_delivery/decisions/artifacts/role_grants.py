@@ -6,8 +6,6 @@ namespace binds to the worker. Kubernetes lets a user create such a Role only if
 permissions or may escalate, and that user could get the ServiceAccount's token anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 

@@ -10,8 +10,6 @@ see from the status which artifacts would stay resolved if one key were withdraw
 `plan` and `conclude` adjust the results of the functions of the same names in `resolution`.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from gpustack_delivery.api_types.artifact import (

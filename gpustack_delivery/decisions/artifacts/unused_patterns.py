@@ -5,8 +5,6 @@ Without a warning, a leading `./`, a comma between patterns or a folder without 
 silently leave files out.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice

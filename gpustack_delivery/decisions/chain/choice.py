@@ -8,8 +8,6 @@ Outdated information can produce two roots. That only costs extra bytes from the
 of the roots sees the other and steps down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final

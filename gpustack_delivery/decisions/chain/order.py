@@ -7,8 +7,6 @@ Nodes that use no zone stand last, and wait for any node of a lower rank. No nod
 for them in turn. So no two nodes wait for each other, even if only one of them knows the zones.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -5,8 +5,6 @@ for every two ready nodes, and a chain whose delays would outlast the download f
 *branches*.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import ceil
 from typing import Final

@@ -14,8 +14,6 @@ gains nothing, and the nodes behind a helper cannot keep up. So when the end of 
 behind, the root pauses sharing once to measure itself, and goes on alone if it is about as fast.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -14,12 +14,10 @@ The source is then avoided for a time, its *cooldown*. That time is fixed for a 
 failed peer, `peers.neighbours` doubles it with each failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 FASTER: Final = 3
 """The speed-up that shows another source to be better. An equally fast one can give up to 2."""
@@ -34,7 +32,6 @@ A helper that has failed gets no share for as long.
 """
 BOTTLENECK_COOLDOWN_SECONDS: Final = 300.0
 """How long a node that slows its chain down is ignored, or stays at the end of the chain."""
-Key = TypeVar("Key", bound=Hashable)
 
 
 def is_slow(speed: float, other_speed: float, factor: float = FASTER) -> bool:
@@ -43,7 +40,7 @@ def is_slow(speed: float, other_speed: float, factor: float = FASTER) -> bool:
 
 
 @dataclass(frozen=True)
-class Cooldowns(Generic[Key]):
+class Cooldowns[Key: Hashable]:
     """The end of each source's cooldown. Immutable, so threads can read it without a lock.
 
     Iteration does not know the time, and includes cooldowns that have ended since the last `at` or

@@ -15,8 +15,6 @@ Speed probes cost traffic, possibly at the origin, so a short download runs none
 The sequence starts again after a success, or if the node slows down or falls behind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise

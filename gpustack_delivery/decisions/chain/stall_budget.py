@@ -22,8 +22,6 @@ long.
 The functions change nothing and do no I/O. `peers.watchdog` calls `observe` once a second.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import Enum
 from itertools import pairwise

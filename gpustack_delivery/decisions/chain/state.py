@@ -9,8 +9,6 @@ Two nodes are *level* if their progress differs by no more than `LEVEL_PART` of 
 one of them is *clearly behind*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf

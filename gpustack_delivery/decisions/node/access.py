@@ -7,8 +7,6 @@ its namespace is among the tree's *allowed namespaces*: all for a tree that was 
 Secret, and otherwise the namespaces that had proved the digest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

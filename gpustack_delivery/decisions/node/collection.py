@@ -5,8 +5,6 @@ regardless of disk usage. How much to remove is not decided here: the collector 
 candidate at a time and measures again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides which namespace's download starts next when a node has more than it can run at once."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

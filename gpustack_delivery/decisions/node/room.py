@@ -3,8 +3,6 @@
 The texts reach the Pods of every tenant, so they give sizes and times, and name no model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from math import ceil

@@ -13,8 +13,6 @@ Waits for this node's bandwidth limit, memory or disk must not look like a bad c
 left out of the time of the request that is judged, and count in the time of the others.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field

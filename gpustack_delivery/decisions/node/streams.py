@@ -15,8 +15,6 @@ The configured concurrency is a ceiling. Below it, a node uses what has been sho
 Nothing here locks, waits or reads a clock. `download.throttle` measures, and applies the results.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

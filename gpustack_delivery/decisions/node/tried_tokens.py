@@ -5,8 +5,6 @@ the tokens' hashes are kept here, in memory. After a restart every token counts 
 source fails again, which keeps the recorded backoff in force.
 """
 
-from __future__ import annotations
-
 from gpustack_delivery.redaction import Token
 
 

@@ -10,8 +10,6 @@ shortened so that the download is expected to end during a later call. A call wa
 seconds only if the download would otherwise end during the next pause.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import inf
 from typing import Final

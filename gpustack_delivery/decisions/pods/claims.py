@@ -5,8 +5,6 @@ a webhook replaces that volume with an inline CSI volume that has `artifactName`
 therefore like any other, and only its template keeps the claim name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

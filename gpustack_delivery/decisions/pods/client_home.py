@@ -6,8 +6,6 @@ spec only raises a suspicion. The webhooks label such a Pod, which spares the wo
 Pods, and the Pod gets an Event once the container has failed.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Collection, Iterator, Mapping

@@ -9,8 +9,6 @@ A volume that has both values is skipped, which makes the mutation idempotent. A
 UID. None of this is authorization: the node does that at mount time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -8,8 +8,6 @@ A Pod with a remote artifact is labelled to have its images pulled during the do
 `pulling`), unless its template sets that label itself. The rest of the template is left unchanged.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ other volumes. A `subPath` or a mount point that the model lacks therefore stops
 Both are recognized by the text of the error.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import PurePosixPath
 from typing import Final, NamedTuple

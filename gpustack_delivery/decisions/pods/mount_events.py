@@ -4,8 +4,6 @@ These Events have no structured cause, so their text has to be searched. Only th
 kubelet's wording. Our own refusals are recognized by the modules that write them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Self
 

@@ -6,8 +6,6 @@ no volume, so its pull begins at once. Its command is deliberately not executabl
 images runs, and the images stay on the node after the containers fail to start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self

@@ -4,8 +4,6 @@ A mount is authorized only once, so a Pod that has lost its access runs on witho
 worker's metric and `doctor` both ask here. Failures of the Pod's node have their own checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Reads the status of a Pod and of its containers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -8,8 +8,6 @@ causes only a warning. Earlier releases mounted such volumes, and their Pods mus
 again after a reboot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from difflib import get_close_matches

@@ -5,10 +5,8 @@ the namespace's deployments run the artifact. An InstanceType matches nodes by t
 that the device manager sets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from gpustack_delivery.api_types.consumers import InstanceType, ModelDeployment
 from gpustack_delivery.api_types.prefetch import Placement
@@ -27,8 +25,8 @@ _ACCELERATOR_TYPES: Final = (
 _OS: Final = "kubernetes.io/os"
 _ARCH: Final = "kubernetes.io/arch"
 
-Labels: TypeAlias = Mapping[str, str]
-Nodes: TypeAlias = Mapping[str, Labels]
+type Labels = Mapping[str, str]
+type Nodes = Mapping[str, Labels]
 """The labels of the cluster's nodes by name, except terminating nodes."""
 
 

@@ -1,7 +1,5 @@
 """Computes a ModelStore's status: node count, capacity and overlap with other stores."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

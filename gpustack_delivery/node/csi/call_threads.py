@@ -5,8 +5,6 @@ grows on demand raises in gRPC's dispatch thread when the system is out of threa
 server. So all threads start up front, and a call adds one before it waits.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future

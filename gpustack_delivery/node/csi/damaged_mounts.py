@@ -6,8 +6,6 @@ names the Pod. An unresponsive filesystem may recover, so it does not count as d
 are warned only while it is unresponsive.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Container, Iterable, Sequence
 from math import inf

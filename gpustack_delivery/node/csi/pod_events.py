@@ -1,7 +1,5 @@
 """Records the plugin's Events from one thread, so that no mount call waits for the API server."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

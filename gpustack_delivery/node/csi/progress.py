@@ -4,8 +4,6 @@ kubelet's own Events cannot do that: it writes one only when a mount call fails,
 to two minutes between calls. A volume has one progress Event, which is updated in place.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

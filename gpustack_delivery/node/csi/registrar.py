@@ -5,8 +5,6 @@ only a responding driver is registered. On stop it removes its socket, and kubel
 driver.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from pathlib import Path

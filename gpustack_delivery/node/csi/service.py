@@ -5,8 +5,6 @@ secrets, the volume context may carry a service account token. gRPC itself answe
 the methods that are not defined here.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial

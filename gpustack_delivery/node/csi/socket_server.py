@@ -3,8 +3,6 @@
 Shared by the plugin and the registrar, which stays small by importing no more of the plugin.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -1,7 +1,5 @@
 """One container of Azure Blob Storage behind its REST API: URLs, credentials, listings, errors."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

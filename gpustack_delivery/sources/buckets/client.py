@@ -9,8 +9,6 @@ The SHA-256 of the checksum file serves as the commit. That file grants no acces
 stored elsewhere. Its URL is then the artifact's revision, and the commit is `SHA256@URL`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What reading a folder has in common between an S3 bucket and an Azure container."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress

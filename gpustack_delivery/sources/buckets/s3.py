@@ -4,8 +4,6 @@ Only botocore's request signer is used, with the credential that the caller pass
 for credentials in the environment or at a metadata service. No redirect is followed.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator, Mapping

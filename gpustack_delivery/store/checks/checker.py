@@ -10,8 +10,6 @@ result goes through `Checker._act_on`, which discards a damaged tree. A tree tha
 read is kept, unless the errors persist (see `unreadable`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial

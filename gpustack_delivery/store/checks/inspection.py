@@ -6,8 +6,6 @@ checked in the background instead, one every 15 minutes in rotation. The cost of
 therefore does not grow with its number of files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from math import inf
 from typing import Final

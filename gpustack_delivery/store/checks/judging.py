@@ -6,8 +6,6 @@ that stalls briefly returns errors for intact files. Every check goes through `j
 checks make this distinction in the same way.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A tree stays unknown until a complete check succeeds. It is treated as damaged o
 persist for half an hour while other reads and writes succeed, which is how a bad sector behaves.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import threading

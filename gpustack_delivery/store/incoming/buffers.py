@@ -14,8 +14,6 @@ disk and the hash without any further data from a source. So the wait cannot dea
 depends on a slow source.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import threading

@@ -12,8 +12,6 @@ A checkpoint or a verified name is written only after `_sync`, which makes the c
 checks its length. The comparison of the hash with the manifest is left to `ingest`.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import threading

@@ -11,8 +11,6 @@ unaligned piece after a resume are always buffered. So is everything on a filesy
 `O_DIRECT`.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

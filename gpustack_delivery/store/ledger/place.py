@@ -12,8 +12,6 @@ and an administrator may copy the cache to a new disk. So the cache counts as mo
 location differs and it has none of its previous trees.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass, replace

@@ -8,8 +8,6 @@ kubelet has removed the volume's folder.
 The records only make resuming faster, so a failed write is logged and does not fail the call.
 """
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass
 from math import inf

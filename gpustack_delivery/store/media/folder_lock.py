@@ -12,8 +12,6 @@ A waiting process removes the file if the holder has died. It concludes that in 
 - The `flock` appears free or is unsupported, and the file has not changed for a minute.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import secrets

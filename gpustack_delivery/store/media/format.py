@@ -12,8 +12,6 @@ listing.
 `exporting` writes trees to an export. `reading` and `importing` read them back.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys
@@ -35,7 +33,7 @@ _COMPRESSED: Final = (".gz", ".tgz", ".bz2", ".xz", ".zst", ".zip", ".7z", ".rar
 
 AddFile = Callable[[str, int, IO[bytes]], None]
 """Adds a file to an export, given its name, its size, and its content, which is read to its end."""
-Members = Generator[tuple[str, int, IO[bytes]], None, None]
+Members = Generator[tuple[str, int, IO[bytes]]]
 """The name, size and content of each file of an export. Read the content before advancing."""
 
 
@@ -100,7 +98,7 @@ def write_medium(target: str) -> Iterator[AddFile]:
     else:
         try:
             Path(target).mkdir(parents=True, exist_ok=True)
-        except (FileExistsError, NotADirectoryError):
+        except FileExistsError, NotADirectoryError:
             raise ConfigurationError(
                 f"{target} is not a folder: name one, or NAME.tar for an archive"
             ) from None

@@ -11,8 +11,6 @@ download is therefore marked with its request, so that a later run can take it o
 requested branch has moved to another commit.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -4,8 +4,6 @@ The owner is looked for anew at each request, so a plugin may start, stop or die
 copies or hashes. A command holds the lock only for one request, which a starting plugin waits for.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

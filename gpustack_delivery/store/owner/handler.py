@@ -1,7 +1,5 @@
 """Carries out the commands' requests, in the plugin or in a command that holds the lock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Set
 from dataclasses import dataclass, replace
 

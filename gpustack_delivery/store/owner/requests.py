@@ -4,8 +4,6 @@ Every request is safe to repeat, because a command sends it again if the plugin 
 replied. A request with an unknown name or field comes from another release, and is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, NoReturn
 

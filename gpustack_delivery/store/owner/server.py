@@ -5,8 +5,6 @@ checks the socket's file every two seconds, and binds a new one whenever the plu
 and the file is not its own. Mounts do not depend on the socket, so its failures are only logged.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select
@@ -102,7 +100,7 @@ class RequestServer:
     def _reply_to(self, line: bytes) -> Reply:
         try:
             request = msgspec.json.decode(line, type=Request)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return Reply(error="the plugin is of another release: run this command in its Pod")
         problem = self._problem()
         if problem:

@@ -5,8 +5,6 @@ plugin's Pod or on the node. If the filesystem cannot create that file, because 
 read-only or has no sockets, the plugin uses an abstract address, which works only inside its Pod.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

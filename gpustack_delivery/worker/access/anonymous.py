@@ -5,8 +5,6 @@ if the Secret only serves to raise a rate limit. The source is therefore asked a
 while there is such a Pod. The answer becomes the artifact's condition CredentialMissing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Final

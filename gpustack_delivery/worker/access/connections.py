@@ -1,7 +1,5 @@
 """Tells how each source is reached now, and notices when the CA bundle's content changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

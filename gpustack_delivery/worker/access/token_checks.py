@@ -1,7 +1,5 @@
 """Asks a source whether a token is valid, once for all the artifacts that share its Secret."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from dataclasses import dataclass, field

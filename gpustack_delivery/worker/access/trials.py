@@ -4,8 +4,6 @@
 artifacts that ask the same question share one, and part of a rate limit is left for other work.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Hashable
 from contextlib import nullcontext

@@ -5,8 +5,6 @@ can mount it. Pods that have already mounted it keep running in any case, until 
 The deletion is always allowed, even if a lookup fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -5,12 +5,10 @@ bounded number of threads, and waiting for one raises UnreachableError at the de
 itself continues until its own request times out.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.ports import Clock, Kube
@@ -20,8 +18,7 @@ MAX_CONCURRENCY: Final = 32
 _OVERLOADED: Final = "too many concurrent Kubernetes API requests"
 _TIMED_OUT: Final = "the Kubernetes API did not answer in time"
 
-T = TypeVar("T")
-PendingResult: TypeAlias = Callable[[], T]
+type PendingResult[T] = Callable[[], T]
 """Waits for a lookup and returns its result or raises its exception.
 
 Raises UnreachableError at the group's deadline.
@@ -70,7 +67,7 @@ class LookupGroup:
         self._shared = shared
         self._deadline = deadline
 
-    def submit(self, lookup: Callable[[Kube], T]) -> PendingResult[T]:
+    def submit[T](self, lookup: Callable[[Kube], T]) -> PendingResult[T]:
         """Start a lookup on a new thread once a slot is free; call the result to wait for it.
 
         Raises:

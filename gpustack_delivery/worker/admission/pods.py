@@ -5,8 +5,6 @@ nodes hold which models comes from informers that run in every replica, and that
 fields needed for the preference.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from functools import partial

@@ -8,8 +8,6 @@ is admitted but never stored delays others, but never causes a denial.
 The state is per replica, so concurrent requests to different replicas are not covered.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import threading

@@ -1,7 +1,5 @@
 """Parses AdmissionReview requests and their timeout."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -102,7 +100,7 @@ def response_timeout_seconds(query: str) -> float:
     """
     try:
         timeout = parse_duration(parse_qs(query)["timeout"][0])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         timeout = 0.0
     if timeout <= 0:
         timeout = _TIMEOUT_SECONDS

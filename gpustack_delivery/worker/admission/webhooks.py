@@ -11,13 +11,11 @@ during an upgrade would admit the Pod unchanged, with a claim that does not exis
 Lookups end before the webhook's timeout, so that the client sees our error message.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import logging
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import PODS, Json
@@ -68,7 +66,7 @@ class ReviewObserver(Protocol):
         """Record one review."""
 
 
-Rule: TypeAlias = Callable[[Review, LookupGroup], tuple[Denial, ...]]
+type Rule = Callable[[Review, LookupGroup], tuple[Denial, ...]]
 """Validates a review and returns its denials."""
 
 
@@ -256,7 +254,7 @@ def _mounts_images(kube: Kube) -> bool:
     """Return whether the cluster's version supports image volumes; False if unknown."""
     try:
         version = json.loads(kube.get_raw("/version", timeout_seconds=LOOKUP_TIMEOUT_SECONDS))
-    except (KubeError, ValueError):
+    except KubeError, ValueError:
         return False
     return mounts_images(version)
 

@@ -5,8 +5,6 @@ change affects. Its threads then call `_reconcile` with each key, which reads th
 asks a function in `decisions` what should be, and writes the difference to the API server.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

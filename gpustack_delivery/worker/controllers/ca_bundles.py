@@ -5,8 +5,6 @@ injects the CA before it serves a certificate, and the leader again every minute
 configuration is ignored.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -6,8 +6,6 @@ changed templates apply only to later Pods, as in a ReplicaSet. A role or an ins
 containers runs nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

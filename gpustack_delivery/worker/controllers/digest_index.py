@@ -3,17 +3,14 @@
 It is updated from informer events, so a node's report touches only its changed entries.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
-from typing import TypeAlias
 
 from gpustack_delivery.api_types.node_store import ModelEntry, NodeModelStore
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.worker.informers import Informers
 
-Listener: TypeAlias = Callable[[str, ModelEntry | None, ModelEntry | None], None]
+type Listener = Callable[[str, ModelEntry | None, ModelEntry | None], None]
 """Called with digest, old entry and new entry when a node's entry changes."""
 
 

@@ -9,8 +9,6 @@ in memory. After a restart a node keeps the thresholds in its spec until its kub
 have their own threads, so unresponsive nodes block no other controller.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable

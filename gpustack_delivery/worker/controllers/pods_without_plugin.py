@@ -4,8 +4,6 @@ kubelet keeps a Pod until the plugin has unmounted its volume, and reports that 
 A node is checked a minute after its driver unregisters, and again while Pods there mount models.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from gpustack_delivery.api_types.metadata import Metadata

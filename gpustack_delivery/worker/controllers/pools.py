@@ -4,8 +4,6 @@ With it, reconciling a store reads only that store's nodes, and a changed node i
 against the stores.
 """
 
-from __future__ import annotations
-
 import threading
 
 from gpustack_delivery.api_types.stores import ModelStore

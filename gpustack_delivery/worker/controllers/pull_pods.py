@@ -5,8 +5,6 @@ have saved, so it is reported as an Event on the waiting Pod and not retried. On
 memory records which Pods have had a pull Pod, so a new leader may create a second one.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from gpustack_delivery.api_types.resources import PODS

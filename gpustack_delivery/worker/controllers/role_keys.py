@@ -11,8 +11,6 @@ ServiceAccount is always in the Secret's namespace, and only an administrator ca
 audience and the URL that it is sent to.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ An autoscaler taints new nodes so that no Pod is scheduled before the plugin is 
 otherwise kubelet's mount backoff would delay the Pod.
 """
 
-from __future__ import annotations
-
 import logging
 
 from gpustack_delivery.api_types.conditions import holds

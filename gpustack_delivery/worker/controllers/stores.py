@@ -4,8 +4,6 @@ A reconcile reads every node of the pool, and there may be thousands. So the lar
 longer node changes are batched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

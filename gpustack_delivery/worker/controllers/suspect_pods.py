@@ -4,8 +4,6 @@
 repeats the Event, so it does not expire during a crash loop.
 """
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.resources import PODS
 from gpustack_delivery.kube.events import WARNING
 from gpustack_delivery.kube.informer import Key

@@ -3,8 +3,6 @@
 Results are not cached, so a revoked permission applies to the next request.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

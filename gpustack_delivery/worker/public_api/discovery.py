@@ -1,7 +1,5 @@
 """The discovery documents of the public API: groups, versions and resources."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from gpustack_delivery.api_types.resources import GROUP, Json

@@ -5,8 +5,6 @@ renamed and reduced to the kinds and verbs that are served here. Settings and `p
 CRD, so their schemas are defined in this module. Settings reuse the paths of a stored kind.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final

@@ -5,8 +5,6 @@ TLS verifies the CA and this module the name. A request without that certificate
 whatever its headers claim.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ thus apply unchanged. A status in a body is ignored, since the stored kinds have
 subresource and this API does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -156,7 +154,7 @@ class ModelsApi:
                 headers.append((name, value))
         try:
             body = published(msgspec.json.decode(raw))
-        except (msgspec.DecodeError, AttributeError, TypeError, ValueError):
+        except msgspec.DecodeError, AttributeError, TypeError, ValueError:
             # Probably a proxy's error page, or a server that is shutting down.
             raise unavailable(f"the API server answered {reply.status} without JSON") from None
         if layout and reply.status < 300 and target.verb in {"get", "list"}:

@@ -5,8 +5,6 @@ field needs no new worker. They are served from memory: the aggregator locks `/o
 waits for our response, so fetching during a request would deadlock.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import threading

@@ -5,8 +5,6 @@ downloading nodes are queried too: at most 64, 16 at once, with a timeout of 2 s
 the response time at 13 seconds.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Final

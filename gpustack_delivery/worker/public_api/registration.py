@@ -4,8 +4,6 @@ The chart does not know the certificate, so every replica injects the CA before 
 every minute. An APIService that is missing or points to another Service is ignored.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

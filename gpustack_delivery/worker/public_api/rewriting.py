@@ -4,8 +4,6 @@ The version appears in `apiVersion`, in managedFields, and in patches of either.
 passes through unchanged, so a new field needs no new worker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -28,7 +26,7 @@ _PATCHES: Final = ("application/merge-patch+json", JSON_PATCH, APPLY_PATCH)
 class _PlainLoader(yaml.SafeLoader):
     """A YAML loader that rejects aliases, which allow a billion-laughs attack."""
 
-    def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
+    def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
         """Parse one YAML node, and raise if it is an alias."""
         if self.check_event(yaml.AliasEvent):
             raise yaml.YAMLError("aliases are not accepted")

@@ -6,8 +6,6 @@ is unavailable or that port is in use, a warning is logged; readiness and the re
 unaffected.
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 import threading

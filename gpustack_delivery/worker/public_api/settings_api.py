@@ -3,8 +3,6 @@
 A value that fails its check is refused here, with the check named, before it is stored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace

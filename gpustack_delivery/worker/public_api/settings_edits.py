@@ -4,8 +4,6 @@ Only `spec.value` is writable, so these and a strategic merge patch are equivale
 is not tracked, so applies never conflict.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

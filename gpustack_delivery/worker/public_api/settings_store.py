@@ -5,8 +5,6 @@ the effective value, which may come from the seed or the default. All Settings s
 resourceVersion, so concurrent edits conflict even if they change different Settings.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from contextlib import suppress
@@ -191,7 +189,7 @@ class SettingsStore:
             if not edit.dry_run:
                 try:
                     secret = self._write(edit.name, after.get(edit.name), current)
-                except (ConflictError, AlreadyExistsError, NotFoundError):
+                except ConflictError, AlreadyExistsError, NotFoundError:
                     continue  # a concurrent write: read and validate again
                 version = secret["metadata"]["resourceVersion"]
             stored = replace(current.stored, values=after, reset=frozenset({edit.name}))

@@ -3,8 +3,6 @@
 Any part of the public API raises a StatusError, which `service` returns as a Status.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

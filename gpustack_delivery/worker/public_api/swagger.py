@@ -4,8 +4,6 @@ Version 2 cannot express all of version 3. As in the API server's conversion of 
 dropped only makes a schema more lenient.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

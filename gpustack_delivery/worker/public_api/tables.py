@@ -4,8 +4,6 @@ The other kinds use their CRD's printer columns. Settings have no CRD, and the c
 two need more than a JSONPath: a shortened revision, a readable size, and counts of list items.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -4,8 +4,6 @@ A path or query that the API server could interpret differently is rejected or n
 the forwarded request is the one that was authorized.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

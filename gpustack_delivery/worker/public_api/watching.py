@@ -4,8 +4,6 @@ The API server may send nothing on an idle watch, not even bookmarks. So a read 
 the client's watch: the upstream one is reopened from the last resourceVersion.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The client of `agent`, which gives the suite access to a real node's files and sockets."""
 
-from __future__ import annotations
-
 import hmac
 import inspect
 import os

@@ -8,8 +8,6 @@ it removes what it has made on the node and exits.
     python3 -c SOURCE relay HOST PORT OWN-PORT     # unprivileged: gives a port a Pod's address
 """
 
-from __future__ import annotations
-
 import base64
 import ctypes
 import hmac

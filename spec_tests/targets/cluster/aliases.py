@@ -6,8 +6,6 @@ that suffix from the answers, and hides the objects of other lanes. A lane is on
 pytest-xdist processes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """What a real cluster is made of, for its report."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 Each is a Node, a CSINode and a Lease; this module does kubelet's part.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The emulated hubs beside a real cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Any, ClassVar

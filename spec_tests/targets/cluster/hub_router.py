@@ -6,8 +6,6 @@ A repository's alias ends in its lane's name (see `aliases`). The router removes
 the request to the lane's own hub, so that each test has its own faults and its own request log.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -93,5 +91,5 @@ def _forward(url: str, request: Request, target: str) -> Response:
             answer = hub.getresponse()
             headers = [pair for pair in answer.getheaders() if pair[0] != "Transfer-Encoding"]
             return Response(answer.status, headers, answer.read())
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return Response(body=lambda _: None)

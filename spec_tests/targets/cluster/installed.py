@@ -4,8 +4,6 @@ Before an object is changed, a Secret in the operator namespace notes how to res
 the suite creates bears a label. So after a run that was killed, the next one puts everything back.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Access to a real cluster through the user's kubectl."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import re

@@ -4,8 +4,7 @@ Objects that a test creates are deleted after it. Of the cluster's existing obje
 change only the Settings and the NodeModelStores, which the worker restores.
 """
 
-from __future__ import annotations
-
+import builtins
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager, ExitStack
 from types import SimpleNamespace
@@ -108,7 +107,7 @@ class KubernetesClient:
         namespace: str = "",
         labels: str = "",
         fields: str = "",
-    ) -> list[Json]:
+    ) -> builtins.list[Json]:
         """Return all objects of a kind, in all namespaces unless one is given, by selectors."""
         path = self._path(api_version, kind, namespace)
         query = urlencode({"labelSelector": labels, "fieldSelector": fields})

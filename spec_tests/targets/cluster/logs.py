@@ -1,7 +1,5 @@
 """Reads the logs of the installed programs, which the suite searches for leaked secrets."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from emulator.clock import SystemClock

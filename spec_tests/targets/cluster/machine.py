@@ -5,8 +5,6 @@ name of a Node that only this test uses, so that many tests can share a real nod
 Where a test needs kubelet, the plugin has the real node's name and kubelet's real folder.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -4,8 +4,6 @@ A CSI call of a test becomes a Pod with the same volume attributes. Tests that c
 kubelet sets, or that read the node's disk, are unsupported.
 """
 
-from __future__ import annotations
-
 import base64
 import io
 import re

@@ -4,8 +4,6 @@ Each has its own names (`aliases`), its own hubs (`hub_router`), and its own rea
 plugins. The Settings and the worker are common to all, so that no such test may change them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NoReturn

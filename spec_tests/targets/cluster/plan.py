@@ -4,8 +4,6 @@ A part is one run of pytest, and a lane is one of its parallel processes. A test
 both. Its waits are the constants that it passes to `advance` and `stay_idle`.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import os

@@ -4,8 +4,6 @@ Many such worlds exist at once, one in each pytest-xdist process. Their namespac
 nodes bear that process's name.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import tempfile

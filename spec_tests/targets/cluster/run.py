@@ -7,8 +7,6 @@ reports add up to one: the plugin's tests side by side, the worker's long tests 
 its other tests one after the other.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

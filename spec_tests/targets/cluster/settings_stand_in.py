@@ -1,7 +1,5 @@
 """Changes a node's spec on a real cluster, through the Settings that the worker reads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 from typing import Any, Final

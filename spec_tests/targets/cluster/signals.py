@@ -1,7 +1,5 @@
 """Ctrl-C, SIGTERM and a hang-up: the first stops a run in order, and a second one at once."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

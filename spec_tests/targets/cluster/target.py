@@ -3,8 +3,6 @@
 Only the hub is emulated, on an address that the nodes can reach.
 """
 
-from __future__ import annotations
-
 import fcntl
 import math
 import os

@@ -1,7 +1,5 @@
 """Follows the objects of a kind on a real API server, for tests that judge every version of one."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

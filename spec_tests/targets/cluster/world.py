@@ -1,14 +1,12 @@
 """A `World` on a real cluster."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from secrets import randbelow
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from emulator.contracts import Json
 from emulator.hubs import HuggingFaceHub, ModelScopeHub, ModelScopeQuirks
@@ -30,7 +28,6 @@ from spec_tests.waiting import eventually
 from spec_tests.witness import Witness
 from spec_tests.worlds import WorldOptions
 
-Found = TypeVar("Found")
 NO_PEER_PORT: Final = "the test needs peer sync, which is turned off in the installed plugins"
 _TIMEOUT_SECONDS: Final = 60
 _POLL_SECONDS: Final = 0.2
@@ -107,7 +104,7 @@ class ClusterWorld(World):
         self.backend.advance(seconds)
         self._fake_nodes.sync()
 
-    def until(
+    def until[Found](
         self, probe: Callable[[], Found | None], what: str, *, within_seconds: int = 0
     ) -> Found:
         """Poll in real time until `probe` returns a true value."""

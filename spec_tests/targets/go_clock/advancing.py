@@ -1,7 +1,5 @@
 """Advances the time of Go programs and the emulator by skipping the time in which all are idle."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Decides where `clock = "go"` applies. Everywhere else the suite uses real time."""
 
-from __future__ import annotations
-
 import os
 import platform
 import subprocess

@@ -1,7 +1,5 @@
 """Reads the little that the launcher needs from x86-64 ELF images."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from collections.abc import Mapping
@@ -20,7 +18,7 @@ def is_go_binary(file: Path) -> bool:
     try:
         with file.open("rb") as opened, mmap.mmap(opened.fileno(), 0, prot=mmap.PROT_READ) as image:
             return b".go.buildinfo" in _sections(image)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

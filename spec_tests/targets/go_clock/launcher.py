@@ -6,8 +6,6 @@ it that has a replacement for that function and the offset, and points the vDSO'
 page. Then it detaches. The symbol changes only in the child's private copy of the vDSO.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -5,8 +5,6 @@ kernel shows the timeout of that call. A signal ends the call, and the runtime t
 clock, runs the timers that are due, and waits again.
 """
 
-from __future__ import annotations
-
 import ctypes
 import math
 import os

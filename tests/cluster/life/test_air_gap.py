@@ -1,7 +1,5 @@
 """Follows "A model" and "Repairing a model" of docs/air-gap.md."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shlex

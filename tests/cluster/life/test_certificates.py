@@ -1,7 +1,5 @@
 """Expiry of a user-provided worker certificate."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 from itertools import count

@@ -1,7 +1,5 @@
 """A firewall separates a plugin from its peers, and then from the API server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A byte of a mounted model changes on a node's disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cluster.cluster import NAMESPACE, Cluster, resolved

@@ -1,7 +1,5 @@
 """An operator makes a mistake, `doctor` names it, and the commands that it prints mend it."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The manifests of docs/gitops.md, applied as Argo CD and Flux apply them."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

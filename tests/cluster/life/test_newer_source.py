@@ -1,7 +1,5 @@
 """Azure Blob Storage, which 0.5.0 does not know, through a slow upgrade and a rollback."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Node and plugin disruptions while Pods use models."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

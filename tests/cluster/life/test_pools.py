@@ -1,7 +1,5 @@
 """A node changes its pool while a Pod reads its model."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

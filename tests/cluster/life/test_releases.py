@@ -1,7 +1,5 @@
 """Upgrade from a release, rollback, and removal, while Pods have their models."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The silent loss of the Settings' Secret, a cache's files or a cache's disk is reported."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import suppress

@@ -1,10 +1,8 @@
 """Tests `model-artifact.NAME` claims and scheduling to nodes with the model, on a real cluster."""
 
-from __future__ import annotations
-
 import base64
-import ctypes
 import json
+import os
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -59,7 +57,7 @@ def injected(cluster):
 
     def start():
         with cluster.config.network(CONTROL_PLANE).open() as network:
-            assert ctypes.CDLL(None).setns(network.fileno(), 0) == 0  # this thread alone
+            os.setns(network, os.CLONE_NEWNET)  # this thread alone
         return Server(add_claim, name="stack", host=address, tls=lambda _: tls).start()
 
     with ThreadPoolExecutor(1) as thread:

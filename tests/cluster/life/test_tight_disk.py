@@ -1,7 +1,5 @@
 """Unused models give way to a Pod's large write before kubelet finds the disk too full."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

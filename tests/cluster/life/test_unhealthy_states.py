@@ -1,7 +1,5 @@
 """Easily overlooked failures are reported or healed, and mistyped Settings can be undone."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

@@ -4,8 +4,6 @@ The cluster has no registry and no DNS. Other programs therefore run in the help
 Services are reached by their IP addresses.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The manual's admission policy against pickles and remote code, on a real API server."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Access to public, private and gated repositories."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

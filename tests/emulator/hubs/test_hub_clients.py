@@ -1,7 +1,5 @@
 """Tests the real `huggingface_hub` library against the emulated hub."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests how the emulated hub serves files: ranges, signed URLs, huge files and the request log."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from pathlib import Path

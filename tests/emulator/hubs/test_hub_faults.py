@@ -1,7 +1,5 @@
 """Hub faults as a client sees them: rule selection, statuses and damaged bodies."""
 
-from __future__ import annotations
-
 import socket
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime

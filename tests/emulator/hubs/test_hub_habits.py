@@ -1,7 +1,5 @@
 """The emulated hubs reproduce the HTTP quirks of the real ones."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 

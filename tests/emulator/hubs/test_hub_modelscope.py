@@ -1,7 +1,5 @@
 """The ModelScope hub's access rules and git refs."""
 
-from __future__ import annotations
-
 import base64
 import os
 import subprocess

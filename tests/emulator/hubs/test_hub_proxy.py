@@ -1,7 +1,5 @@
 """The forward proxy between real clients and the hub."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Tests the emulated hub's repositories: reading them from folders, LFS rules and git ids."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The unmodified ModelScope SDK can download from the emulated hub."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

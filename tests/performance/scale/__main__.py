@@ -8,8 +8,6 @@ measured, and their answers are checked. The exit status is 1 if a limit is miss
 wrong. `--alone` skips the smaller cluster and the growth limits.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

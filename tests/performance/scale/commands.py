@@ -5,8 +5,6 @@ every ten nodes. Work that grows with artifacts times nodes is therefore quadrat
 the last plugin that the API server lists is made unready.
 """
 
-from __future__ import annotations
-
 import json
 import resource
 import subprocess

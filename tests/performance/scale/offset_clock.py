@@ -6,8 +6,6 @@ Each line of standard input advances the clock by that many seconds, and is echo
 threads have been woken. EOF is ignored.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The worker under measurement: a process, its CPU and memory, and every request it makes."""
 
-from __future__ import annotations
-
 import base64
 import os
 import ssl

@@ -6,8 +6,6 @@ Nodes report their prefetched models as ready, so no warm-up Pods run. The NodeM
 webhook is removed, because there are no plugin Pods.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Self

@@ -1,7 +1,5 @@
 """Parsing and formatting Kubernetes quantities, Go durations and timestamps."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 
 import pytest

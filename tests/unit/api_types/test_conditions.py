@@ -1,7 +1,5 @@
 """Status conditions: their order, transition times and JSON form."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.conditions import (
     Condition,
     assign,

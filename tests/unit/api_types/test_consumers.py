@@ -1,7 +1,5 @@
 """The fields that are read from ModelDeployments, Instances and InstanceTypes."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.consumers import Instance, InstanceType, ModelDeployment
 from gpustack_delivery.api_types.metadata import Metadata
 

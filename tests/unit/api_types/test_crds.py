@@ -1,7 +1,5 @@
 """The schemas under chart/crds and our dataclasses have the same fields and bounds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass

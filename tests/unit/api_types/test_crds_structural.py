@@ -1,7 +1,5 @@
 """Every CRD has a structural schema, as the API server requires."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The canonical manifest: its encoding and the entries that it rejects."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import sys

@@ -1,7 +1,5 @@
 """Allow and ignore patterns match like `fnmatchcase`, and a trailing slash matches a folder."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 
 import pytest

@@ -1,7 +1,5 @@
 """Reading the node, address, peer port and readiness from a plugin's Pod."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.plugin_pods import PluginPod
 
 

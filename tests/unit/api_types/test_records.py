@@ -1,7 +1,5 @@
 """Defaults, zero values and unknown fields of the API types."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types import artifact, node_store, prefetch, stores

@@ -1,7 +1,5 @@
 """Resources: the URL paths of the Kubernetes API."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, NODES, PODS, Resource

@@ -1,7 +1,5 @@
 """Label selectors: every operator, and what is malformed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

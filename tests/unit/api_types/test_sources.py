@@ -1,7 +1,5 @@
 """How buckets and registries are named in a spec, in a Setting and in a Secret."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

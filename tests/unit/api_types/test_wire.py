@@ -1,7 +1,5 @@
 """What a derived wire type tolerates, refuses and keeps."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.conditions import Condition

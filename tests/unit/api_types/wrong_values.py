@@ -1,7 +1,5 @@
 """Variants of a JSON document with one value replaced, to test parsers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

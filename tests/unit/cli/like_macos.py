@@ -7,8 +7,6 @@ With ON_SMB, the filesystem refuses that call, hard links and modes, and `fsync`
 NOW sets the time of day, which `doctor` compares with that of an emulated cluster.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import importlib

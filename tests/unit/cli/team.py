@@ -1,7 +1,5 @@
 """Objects that the tests of `doctor`, `models` and `wait` put on an installation."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

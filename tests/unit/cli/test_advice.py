@@ -1,7 +1,5 @@
 """The corrections that are suggested for a pasted model URL, or for a model's files, work."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

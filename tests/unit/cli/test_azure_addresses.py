@@ -1,7 +1,5 @@
 """The addresses of Azure Blob Storage that people paste, in a command and in an artifact."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

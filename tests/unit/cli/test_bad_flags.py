@@ -1,7 +1,5 @@
 """Invalid values for the flags of every command: each gives one error line and no effect."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """A path that cannot be looked up gives a clear error, and only if the command needs it."""
 
-from __future__ import annotations
-
 import errno
 from unittest.mock import Mock
 

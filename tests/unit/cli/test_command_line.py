@@ -1,7 +1,5 @@
 """Help, usage errors, completion and output encoding of the command line."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The namespaces that `gpustack-delivery free-artifacts` covers."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.__main__ import main

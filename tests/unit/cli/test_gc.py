@@ -1,7 +1,5 @@
 """`gc --dry-run` predicts what the plugin collects, and `gc` removes named trees and partials."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

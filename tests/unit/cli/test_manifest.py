@@ -1,7 +1,5 @@
 """The output and errors of `gpustack-delivery manifest`."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Sequence

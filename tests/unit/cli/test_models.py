@@ -1,7 +1,5 @@
 """`gpustack-delivery models`, as an administrator and as tenants."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

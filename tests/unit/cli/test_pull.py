@@ -1,7 +1,5 @@
 """`gpustack-delivery pull` against an emulated hub."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

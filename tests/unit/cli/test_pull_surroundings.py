@@ -1,7 +1,5 @@
 """How `pull` treats the parents of its target folder, and unrelated folders inside it."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """How `pull` spares the network: local files, a bandwidth limit, and advice on patterns."""
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """No credential appears on stdout or stderr, whatever its source and the error."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What the commands say when a bucket or a registry denies a request without a credential."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """`verify` names every kind of damage, lists no intact file, and judges as the plugin does."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

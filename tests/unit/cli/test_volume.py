@@ -1,7 +1,5 @@
 """The output and errors of `gpustack-delivery volume`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

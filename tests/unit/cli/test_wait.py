@@ -1,7 +1,5 @@
 """`gpustack-delivery wait`: when it ends, and what a log and a terminal show meanwhile."""
 
-from __future__ import annotations
-
 import io
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The commands for laptops work on a simulated macOS, and the others say that they need Linux."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Builders of prefetches, artifacts, status entries and warm-up Pods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gpustack_delivery.api_types.artifact import ModelArtifact

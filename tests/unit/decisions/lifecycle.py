@@ -1,7 +1,5 @@
 """Steps one artifact through the resolution state machine."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Validation of repository names and image references, and the advice for pasted URLs."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

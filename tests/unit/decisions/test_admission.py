@@ -1,7 +1,5 @@
 """Admission of ModelArtifacts, and who may write the status of artifacts and NodeModelStores."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

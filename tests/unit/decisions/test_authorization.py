@@ -1,7 +1,5 @@
 """Mount authorization: any single violation is refused, and a valid request is granted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import PurePosixPath
 

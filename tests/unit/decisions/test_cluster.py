@@ -1,7 +1,5 @@
 """Which Kubernetes versions support image volumes."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.decisions.admission import mounts_images

@@ -1,7 +1,5 @@
 """Warnings about files that were probably uploaded to a bucket or a registry by mistake."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.manifest import ManifestEntry

@@ -1,7 +1,5 @@
 """Which HTTP errors of a source count as a refusal or an outage, and that one function decides."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Validation and parsing of Settings, and the precedence of stored value, seed and default."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

@@ -1,7 +1,5 @@
 """`gpustack-delivery demo` as a process, and its input errors."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Where the demo keeps a model."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The demo ends on SIGTERM as on Ctrl-C, and reads proxies as Python's hub clients do."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """The demo's checks of the files that it reads through a mount."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from conformance.demo.weights import WEIGHTS, generate_model, has_digest, tensor_sizes

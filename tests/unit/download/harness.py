@@ -4,8 +4,6 @@ A fetch runs on another thread while the test advances the clock, so that retry 
 bandwidth limits take no real time.
 """
 
-from __future__ import annotations
-
 import hashlib
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """One bad connection or answer does not decide the speed, and a slow source gets no more load."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from itertools import count, cycle

@@ -1,7 +1,5 @@
 """Files of all sizes are downloaded over few HTTP connections, and none is left open."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

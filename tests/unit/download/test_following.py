@@ -1,7 +1,5 @@
 """The requests for files that a peer is still downloading, and requests with large buffers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Concurrency and bandwidth limits, retry delays and stalls, on a manual clock."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests to which URL range requests go, and how often the hub is asked for that URL."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor

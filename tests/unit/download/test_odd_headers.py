@@ -1,7 +1,5 @@
 """Malformed response headers never cause an unexpected exception."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """A download ends with the right bytes despite random HTTP errors and cancellations."""
 
-from __future__ import annotations
-
 import random
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How the engine treats each kind of HTTP response."""
 
-from __future__ import annotations
-
 import gzip
 from dataclasses import replace
 

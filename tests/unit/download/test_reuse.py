@@ -1,7 +1,5 @@
 """A file that another tree has is hard-linked once the hub proves access, or else downloaded."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A range request as proof of access: which responses count, and where the token is sent."""
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import nullcontext
 from dataclasses import replace

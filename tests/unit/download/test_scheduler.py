@@ -1,7 +1,5 @@
 """Tests which ranges the scheduler requests from which source, as sources change or fail."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Redirects to signed URLs, where credentials are sent, and which host an error message blames."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import replace

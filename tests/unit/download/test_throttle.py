@@ -1,7 +1,5 @@
 """The concurrency is a ceiling: whole downloads from generous, slow and refusing sources."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 import resource

@@ -1,7 +1,5 @@
 """Shared streams and memory: a slow source holds up nobody else, and still finishes."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """The engine against the emulated hubs, with their redirects and real TCP resets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial

@@ -1,7 +1,5 @@
 """The kernel's own mounts, made in mount namespaces that end with each test."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

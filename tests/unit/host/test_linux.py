@@ -1,7 +1,5 @@
 """The real clock, disk and mount table, on the machine the tests run on."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The container's memory limit, under both versions of cgroups."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

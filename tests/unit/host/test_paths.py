@@ -1,7 +1,5 @@
 """The helpers in `host.paths` tell a missing file from an I/O error, on every Python."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -1,7 +1,5 @@
 """Syncing with macOS's F_FULLFSYNC; `tests/unit/cli/test_without_linux.py` runs whole commands."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 from unittest.mock import Mock

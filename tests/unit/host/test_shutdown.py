@@ -1,7 +1,5 @@
 """Shutdown on SIGTERM and SIGINT."""
 
-from __future__ import annotations
-
 import signal
 import threading
 

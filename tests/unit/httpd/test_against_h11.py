@@ -4,8 +4,6 @@ Requests are smuggled where two parsers read the same bytes differently. Ours ma
 input that h11 tolerates, but whatever it accepts must mean the same to both.
 """
 
-from __future__ import annotations
-
 import io
 import random
 import re
@@ -84,7 +82,7 @@ def parse_with_ours(data: bytes, packet_bytes: int = 65536) -> Parsed | None:
     try:
         head = reader.head(timeout_seconds=10)
         body = reader.body(head)
-    except (HttpError, ConnectionAbortedError):
+    except HttpError, ConnectionAbortedError:
         return None
     fields = []
     for name, text in head.headers.items():

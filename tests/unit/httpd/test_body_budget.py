@@ -1,7 +1,5 @@
 """The memory budget for large request bodies: its limit, release and eviction."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """At the connection limit, waiting connections are evicted and busy ones are not."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """How connections end: clients that leave, reset or stop reading, and servers that stop."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import struct

@@ -1,7 +1,5 @@
 """CA bundles and keys in the common file formats."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

@@ -1,7 +1,5 @@
 """Request parsing: valid, malformed, slow and hostile input."""
 
-from __future__ import annotations
-
 import http.client
 import re
 import socket

@@ -1,7 +1,5 @@
 """Running out of descriptors or threads, and failing handlers."""
 
-from __future__ import annotations
-
 import resource
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Responses: framing, files, streams and failures."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`peek_server_name` reads the TLS server name (SNI) without consuming the ClientHello."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor

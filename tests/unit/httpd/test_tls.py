@@ -1,7 +1,5 @@
 """HTTPS, certificates and failed handshakes."""
 
-from __future__ import annotations
-
 import ctypes
 import http.client
 import ipaddress

@@ -1,7 +1,5 @@
 """The chart and our processes on an emulated cluster, for behaviour outside the contract."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

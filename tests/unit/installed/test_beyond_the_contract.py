@@ -1,7 +1,5 @@
 """What our worker does where the contract leaves a choice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

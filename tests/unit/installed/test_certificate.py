@@ -1,7 +1,5 @@
 """The worker's certificate on the webhook and public API ports."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

@@ -1,7 +1,5 @@
 """Warnings for a Pod that mounts a model over the Hugging Face client's home folder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

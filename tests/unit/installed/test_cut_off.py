@@ -1,7 +1,5 @@
 """How statuses, metrics and commands report a node that loses the API server or its peers."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

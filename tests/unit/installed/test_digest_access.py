@@ -1,7 +1,5 @@
 """A namespace that only knows a digest does not get another's private model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The CA bundle's Setting has its effect, whichever CA variables a platform injects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """chart/values-least-privilege.yaml delivers models with the permissions in the manual."""
 
-from __future__ import annotations
-
 from tests.repository.charts import LEAST_PRIVILEGE, ours
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.fakes import secret_data

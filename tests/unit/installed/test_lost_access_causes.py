@@ -1,7 +1,5 @@
 """Why access was lost: who is told the cause, and whose refusal revokes."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator.contracts import Json

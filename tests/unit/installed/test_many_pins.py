@@ -1,7 +1,5 @@
 """Pins on a node whose status cannot list all of its models."""
 
-from __future__ import annotations
-
 from gpustack_delivery.decisions.node import reporting
 from tests.unit.cli.team import add_prefetch
 from tests.unit.installed.installation import API, installed

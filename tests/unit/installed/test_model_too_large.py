@@ -1,7 +1,5 @@
 """A node that can never hold a model says so wherever its users look."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator.node import NodeOptions

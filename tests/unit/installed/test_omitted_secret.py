@@ -1,7 +1,5 @@
 """A running Pod whose volume omits the artifact's Secret counts if the source requires it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 

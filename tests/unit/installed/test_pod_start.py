@@ -1,7 +1,5 @@
 """The Events that a starting Pod gets about its image and its model, in a full installation."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.resources import DRIVER_NAME
 from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
 from spec_tests.targets.loopback import free_port

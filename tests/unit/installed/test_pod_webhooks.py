@@ -1,7 +1,5 @@
 """The Pod webhooks that turn claims into model volumes and prefer nodes that have the model."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.decisions.pods.claims import PREFIXES

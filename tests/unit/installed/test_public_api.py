@@ -1,7 +1,5 @@
 """The public API, through the aggregator with the real kubectl, and directly."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """With the refused-source Setting at `Keep`, a model outlives the deletion of its repository."""
 
-from __future__ import annotations
-
 from gpustack_delivery.decisions.settings import REFUSED_SOURCE
 from spec_tests.targets.loopback import free_port
 from tests.unit.installed.installation import API, FILES, installed

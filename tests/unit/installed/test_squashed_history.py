@@ -1,7 +1,5 @@
 """A repository's history is squashed, so the commit of an artifact is gone."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.decisions.settings import REVALIDATE_INTERVAL

@@ -1,7 +1,5 @@
 """Tests each row of the permissions table in docs/security.md, as a user with only that right."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import parse_qs
 

@@ -1,7 +1,5 @@
 """The webhook that adds an artifact's UID and digest to a Pod's volume, in a full installation."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import Iterator

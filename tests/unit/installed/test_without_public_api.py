@@ -1,7 +1,5 @@
 """Delivery works while the public API is down or disabled."""
 
-from __future__ import annotations
-
 from emulator import Cluster
 from emulator.contracts import Json
 from spec_tests.observe import UserClient

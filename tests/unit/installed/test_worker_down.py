@@ -1,7 +1,5 @@
 """Writes to ModelArtifacts while the webhooks are unreachable."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator.contracts import Json

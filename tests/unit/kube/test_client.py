@@ -1,7 +1,5 @@
 """The Kubernetes client over real TLS: requests, errors and watches."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The work queue: one reconcile per key at a time, delays, retries and shutdown."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The EventRecorder: aggregation, expiry and failed writes."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import EVENTS, MODEL_ARTIFACTS, NODE_MODEL_STORES
 from gpustack_delivery.errors import ForbiddenError

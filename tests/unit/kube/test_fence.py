@@ -1,7 +1,5 @@
 """`FencedKube` lets every worker replica read, but only the leader write."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The Kubernetes client's in-cluster configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

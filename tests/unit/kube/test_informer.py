@@ -1,7 +1,5 @@
 """The informer: list, watch, reconnects and relists."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

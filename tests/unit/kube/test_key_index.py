@@ -1,7 +1,5 @@
 """The secondary index of an informer."""
 
-from __future__ import annotations
-
 from gpustack_delivery.kube.key_index import KeyIndex
 
 ONE = ("team", "one")

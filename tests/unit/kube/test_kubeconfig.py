@@ -1,7 +1,5 @@
 """Errors about an unusable kubeconfig name file and field, and never the token."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import json

@@ -1,7 +1,5 @@
 """Leader election: one leader at a time, tolerance of clock skew, and a graceful hand-over."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from unittest import mock

@@ -1,7 +1,5 @@
 """The informer of an optional CRD is empty while the CRD is missing, and fills once it exists."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """How watches and forwarded responses end on timeouts and broken connections."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Helpers for the tests of the HTTP and hub clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 

@@ -1,14 +1,11 @@
 """TLS records are read many at a time, and none is held back or lost."""
 
-from __future__ import annotations
-
 import random
 import socket
 import ssl
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeAlias
 
 import pytest
 
@@ -17,7 +14,7 @@ from gpustack_delivery.net import tls_records
 from gpustack_delivery.net.body_reader import READ_BYTES, BodyReader
 from gpustack_delivery.net.transport import tls_context
 
-Ends: TypeAlias = tuple[ssl.SSLSocket, BodyReader]
+type Ends = tuple[ssl.SSLSocket, BodyReader]
 RECORD = bytes(range(250)) * 4
 RECORD_HEADER = b"\x17\x03\x03\x00\x20"
 

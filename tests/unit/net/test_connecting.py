@@ -1,7 +1,5 @@
 """Happy Eyeballs: connecting to a host with unreachable addresses."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import select

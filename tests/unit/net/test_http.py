@@ -1,7 +1,5 @@
 """The HTTP client over real sockets: bodies, redirects, credentials and failures."""
 
-from __future__ import annotations
-
 import gzip
 import logging
 import socket

@@ -1,7 +1,5 @@
 """The HTTP client's connections: certificates, proxies and aborts."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

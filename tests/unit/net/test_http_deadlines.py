@@ -1,7 +1,5 @@
 """The deadline of a call holds against responses that never end."""
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Iterator
 from contextlib import closing

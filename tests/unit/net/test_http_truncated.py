@@ -1,7 +1,5 @@
 """Truncated response headers and 1xx responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Requests through an https proxy: TLS inside TLS, which urllib3 does not represent as a socket."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Iterator

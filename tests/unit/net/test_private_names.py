@@ -6,8 +6,6 @@ tests/emulator/test_clock.py tests `_waiters`, and
 tests/repository/test_cluster_runs.py tests `_split_scope`.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import socket

@@ -1,7 +1,5 @@
 """Proxy selection, with Go's semantics."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.errors import ConfigurationError

@@ -1,7 +1,5 @@
 """Parsing rate limit headers, and holding requests back until the reset."""
 
-from __future__ import annotations
-
 import time
 from email.utils import formatdate
 

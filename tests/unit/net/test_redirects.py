@@ -1,7 +1,5 @@
 """Redirect targets, and when the credential is forwarded."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.net.redirects import RedirectChain, RedirectRefusedError

@@ -1,14 +1,10 @@
 """Which certificates are accepted, and the message for each kind of rejection."""
 
-from __future__ import annotations
-
 import ipaddress
-import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -17,7 +13,6 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
-from urllib3.util import ssl_
 
 from gpustack_delivery.errors import UnreachableError
 from gpustack_delivery.httpd.certificates import KeyPair, server_context
@@ -114,26 +109,6 @@ def send_request(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Si
     return send
 
 
-@pytest.fixture
-def newest(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Turn strict X.509 verification on by default, as Python 3.13 does."""
-
-    def strict(make: Callable[..., ssl.SSLContext]) -> Callable[..., ssl.SSLContext]:
-        def made(*args: Any, **named: Any) -> ssl.SSLContext:
-            context = make(*args, **named)
-            context.verify_flags |= ssl.VERIFY_X509_STRICT
-            return context
-
-        return made
-
-    monkeypatch.setattr(ssl, "create_default_context", strict(ssl.create_default_context))
-    monkeypatch.setattr(
-        "gpustack_delivery.net.connections.create_urllib3_context",
-        strict(ssl_.create_urllib3_context),
-    )
-
-
-@pytest.mark.usefixtures("newest")
 @pytest.mark.parametrize(("issuer", "bundle"), [(ROOT, ROOT), (ISSUING, ISSUING)])
 def test_nonconforming_and_intermediate_cas_are_accepted(
     send_request: Callable[[Signed, str], None], issuer: Signed, bundle: Signed

@@ -1,7 +1,5 @@
 """An in-memory hub whose downloads pause halfway while a test keeps its `gate` event cleared."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import threading

@@ -1,9 +1,6 @@
 """Test harness for a plugin: real files and sockets; API, mounts, disk and hub in memory."""
 
-from __future__ import annotations
-
 import http.client
-import os
 import ssl
 import tempfile
 from collections.abc import Callable
@@ -292,8 +289,7 @@ class NodeHarness:
 
     def cache_holds(self, name: str) -> bool:
         """Say whether a file or folder of this name is anywhere in the cache."""
-        # `Path.rglob` fails on Python 3.11 if the plugin deletes a folder during the search.
-        return any(name in folders + files for _, folders, files in os.walk(self.cache))
+        return any(name in folders + files for _, folders, files in self.cache.walk())
 
     def collect(self) -> CollectionResult:
         """Run the cache's garbage collection now."""

@@ -1,7 +1,5 @@
 """Runs test scripts that make real mounts, each in its own process and mount namespace."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

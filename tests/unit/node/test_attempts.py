@@ -1,7 +1,5 @@
 """Attempts: concurrent mounts, fallback to the next artifact, failures and backoff."""
 
-from __future__ import annotations
-
 import os
 import threading
 from typing import Any

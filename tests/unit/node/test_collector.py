@@ -1,7 +1,5 @@
 """Garbage collection of trees and reservation of disk space, on a real cache folder."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

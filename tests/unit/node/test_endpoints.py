@@ -1,7 +1,5 @@
 """The plugin's HTTPS port answers probes at its connection limit."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Messages about a full disk say how much of it is used by data outside the cache."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.decisions.node.reporting import other_data_note

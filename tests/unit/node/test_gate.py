@@ -1,7 +1,5 @@
 """A namespace cannot mount another's private tree just by naming its digest."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

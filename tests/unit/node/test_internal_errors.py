@@ -1,7 +1,5 @@
 """Host failures and unexpected exceptions: the plugin responds, logs no secret and recovers."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from unittest.mock import patch

@@ -4,8 +4,6 @@
 a thread that did not start, and recovers when threads are available again.
 """
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

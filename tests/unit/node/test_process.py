@@ -1,7 +1,5 @@
 """The plugin as a process: a clean end on SIGTERM, and nothing left by a crash."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys
@@ -81,7 +79,7 @@ def blocked_signals(task: Path) -> set[int]:
     """Return the signals that a thread blocks; every signal for one that has ended."""
     try:
         status = (task / "status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return set(range(1, 65))
     mask = next(int(line[7:], 16) for line in status.splitlines() if line.startswith("SigBlk:"))
     return {number for number in range(1, 65) if mask >> (number - 1) & 1}

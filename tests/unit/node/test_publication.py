@@ -1,7 +1,5 @@
 """However a digest gets published, its download stops and its leftovers are removed."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """How the plugin applies its NodeModelStore's spec, and when it writes the status."""
 
-from __future__ import annotations
-
 import json
 import threading
 

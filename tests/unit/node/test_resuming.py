@@ -1,7 +1,5 @@
 """Downloads that resume before kubelet's next call."""
 
-from __future__ import annotations
-
 import errno
 import json
 import shutil

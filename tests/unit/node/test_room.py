@@ -1,7 +1,5 @@
 """A tight disk: unused models give way in time, and a refused download waits only for room."""
 
-from __future__ import annotations
-
 import errno
 import json
 import re

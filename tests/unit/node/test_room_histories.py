@@ -5,8 +5,6 @@ what an operator knows: sizes, Pods, pins and times. A failure prints the histor
 `HISTORIES=100` runs more of them.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import random

@@ -1,7 +1,5 @@
 """Whoever finds a tree damaged, it is not mounted again, and only its bad files are fetched."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import hashlib

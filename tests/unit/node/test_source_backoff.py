@@ -1,7 +1,5 @@
 """Each source has its own backoff, which grows with each attempt that makes no progress."""
 
-from __future__ import annotations
-
 import json
 import threading
 from typing import Any

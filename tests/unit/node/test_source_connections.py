@@ -1,7 +1,5 @@
 """Hub clients: which hub each kind of source gets, and which configurations are refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.manifest import ManifestEntry

@@ -1,7 +1,5 @@
 """A stalled download shows in a metric and in the node's status."""
 
-from __future__ import annotations
-
 from emulator.clock import ManualClock
 from gpustack_delivery.api_types.node_store import ByteSource, NodeStoreStatus
 from gpustack_delivery.decisions.authorization import AccessType, MountRequest

@@ -1,7 +1,5 @@
 """The plugin's start: invalid cache roots and sockets, and recovery after a kill."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from pathlib import Path

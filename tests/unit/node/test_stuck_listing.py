@@ -1,7 +1,5 @@
 """A listing that paginates for ever or hangs: it times out, and does not delay a stop."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import threading

@@ -1,7 +1,5 @@
 """Drives a plugin on a disk that holds only two or three models, as kubelet and an operator do."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Nodes with real servers, schedulers and stores, on one manual clock and a hub in memory."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A peer's listing must hash to the digest; any other response is the peer's failure."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

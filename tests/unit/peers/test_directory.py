@@ -1,7 +1,5 @@
 """Tests peer discovery and the load that it puts on the API server."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Nodes that share the download from the hub, through their real servers and schedulers."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

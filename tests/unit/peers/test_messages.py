@@ -1,7 +1,5 @@
 """The keys that plugins of other releases read and write."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests how many nodes a search asks for their progress at a time, and their failures."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """A new revision reuses the unchanged files of an earlier revision on another node."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.errors import AttemptError, FailureReason

@@ -1,7 +1,5 @@
 """Token reviews: which tokens are accepted, and how long the result is cached."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

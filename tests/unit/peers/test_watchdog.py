@@ -1,7 +1,5 @@
 """Tests that broken peers delay a download only briefly, with real servers on a manual clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.errors import HostError, UnreachableError

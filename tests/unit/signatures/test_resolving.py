@@ -1,7 +1,5 @@
 """The artifact controller under a signature policy."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

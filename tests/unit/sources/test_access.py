@@ -1,7 +1,5 @@
 """Tests which responses of a hub count as proof that a token may read a model."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

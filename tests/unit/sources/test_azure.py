@@ -1,7 +1,5 @@
 """What Microsoft documents for Blob Storage and Azurite does not do, and where a SAS may go."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests the checksum formats of common tools, and malformed checksum files."""
 
-from __future__ import annotations
-
 import base64
 import json
 

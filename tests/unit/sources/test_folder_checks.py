@@ -1,7 +1,5 @@
 """Tests the warnings about local folders: a wrong level, stray files and wrong content."""
 
-from __future__ import annotations
-
 import gzip
 import re
 from collections.abc import Mapping

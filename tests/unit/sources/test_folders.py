@@ -1,7 +1,5 @@
 """Hashing a folder as a hub would, including links and special files."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """CA bundles are read from the environment as Python's hub clients read them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The Hugging Face client's requests, and its handling of errors and malformed responses."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

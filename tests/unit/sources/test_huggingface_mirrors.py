@@ -1,7 +1,5 @@
 """Fallbacks for mirrors that implement only part of the Hugging Face API."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

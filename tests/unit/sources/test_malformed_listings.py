@@ -1,7 +1,5 @@
 """Hub responses with a wrong value in any field raise nothing but SourceError."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The ModelScope client's requests, its error handling and its cross-check with git."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests unusual responses of buckets and registries, which only a mock can produce."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The warnings about S3 objects and OCI layers that a mounted model will lack."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import parse_qs, urlsplit
 

@@ -1,7 +1,5 @@
 """Limits and checks hold for the files that patterns select, not for those beside them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests quirks of hosted buckets and registries, which scripted servers imitate here."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Test helpers that run an ingest on a temporary folder, with small pieces."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import random

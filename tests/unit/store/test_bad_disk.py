@@ -1,7 +1,5 @@
 """A full, broken or read-only disk: the plugin reports why, loses nothing and recovers."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

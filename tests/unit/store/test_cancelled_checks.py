@@ -1,7 +1,5 @@
 """A check that is cancelled reports neither an intact tree nor a damaged one."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.store.checks.comparing import READ_BYTES, compare

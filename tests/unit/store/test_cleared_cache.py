@@ -1,7 +1,5 @@
 """The plugin recovers when an administrator deletes all or part of the cache by hand."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Damaged files in the cache: the plugin recovers and never mounts wrong content."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -1,7 +1,5 @@
 """Detecting a disk that limits the download speed, or is so small that it keeps evicting models."""
 
-from __future__ import annotations
-
 import pytest
 
 from emulator.clock import ManualClock

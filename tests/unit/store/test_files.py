@@ -4,8 +4,6 @@ Most tests use pyfakefs: it simulates a full disk and a user other than root, wi
 or account.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """An ingest completes a tree only with the manifest's bytes, in any order and across restarts."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Each download attempt takes over the files of the previous one."""
 
-from __future__ import annotations
-
 import gc
 import os
 import weakref

@@ -1,7 +1,5 @@
 """A power cut can undo an unsynced rename or deletion, which must not make wrong bytes count."""
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import replace
 

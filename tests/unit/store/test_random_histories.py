@@ -1,7 +1,5 @@
 """Random sequences of operations and faults on a cache never publish a tree with wrong bytes."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

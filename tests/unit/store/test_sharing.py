@@ -1,7 +1,5 @@
 """Trees share equal files by reflink, hard link or copy, without changing what a Pod reads."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

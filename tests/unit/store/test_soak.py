@@ -1,7 +1,5 @@
 """A short version of `make soak`: a few kills, a few power cuts and a short race."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A file that is restarted, or that changes while it is read, is never verified wrongly."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """An unavailable cache filesystem: unmounts work, the rest waits, and it is logged once."""
 
-from __future__ import annotations
-
 import errno
 import io
 import logging

@@ -1,7 +1,5 @@
 """Files that an earlier release corrupted with zeros are found once, and downloaded again."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

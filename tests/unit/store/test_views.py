@@ -1,7 +1,5 @@
 """Views present a tree in the Hugging Face cache layout, without changing the tree."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from unittest.mock import Mock

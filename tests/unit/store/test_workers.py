@@ -1,7 +1,5 @@
 """The buffers and threads that all downloads share."""
 
-from __future__ import annotations
-
 import errno
 import threading
 import weakref

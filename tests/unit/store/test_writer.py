@@ -1,7 +1,5 @@
 """A full or failing disk ends an ingest with its reason, and only synced bytes are kept."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

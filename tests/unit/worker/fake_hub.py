@@ -1,7 +1,5 @@
 """An in-memory `ports.SourceClient`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 

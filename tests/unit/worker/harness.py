@@ -1,7 +1,5 @@
 """Runs the worker's controllers on the emulator's API server with a manual clock."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, Self

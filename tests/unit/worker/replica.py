@@ -1,7 +1,5 @@
 """One replica of the worker on an emulated cluster, as its Deployment would run it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 After each failure, changes made during it are applied once, and no thread, socket or watch leaks.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """The serving certificate's sources and rotation."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The worker does not start without knowing its own username."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.errors import ConfigurationError, ForbiddenError

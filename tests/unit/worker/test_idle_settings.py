@@ -1,7 +1,5 @@
 """A valid Setting that lacks its effect says so."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """No update is lost to conflicts, restarts or leader changes; `make walk` runs this longer."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.writers.__main__ import main

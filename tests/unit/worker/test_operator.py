@@ -1,7 +1,5 @@
 """The worker as a whole: start, serving, leading, handing over, and refusing to start."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Certificate rotation with several replicas causes no TLS error in a webhook call."""
 
-from __future__ import annotations
-
 import base64
 import ssl
 from collections.abc import Callable, Iterator

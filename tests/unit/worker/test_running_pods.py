@@ -1,7 +1,5 @@
 """The watch of all running Pods spares the API server and the worker in a large cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 from weakref import WeakValueDictionary

@@ -1,7 +1,5 @@
 """After random changes of Settings, nodes, Events, the public API and doctor agree on them."""
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import suppress

@@ -8,8 +8,6 @@ A cause in the installation is a problem, and so is access that a Pod had and ha
 else that the Pod's owner must correct is a warning. A Pod that is making progress is `ok`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from gpustack_delivery.api_types.resources import PODS, Json

@@ -1,7 +1,5 @@
 """Finds the containers that cannot start for another reason than a missing volume."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from gpustack_delivery.api_types.resources import Json

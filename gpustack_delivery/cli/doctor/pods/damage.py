@@ -5,8 +5,6 @@ cluster proves that a source would send the model now. So the command to delete 
 once its own node can mount intact copies of all its models.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

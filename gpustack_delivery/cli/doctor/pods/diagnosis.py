@@ -1,7 +1,5 @@
 """What is wrong with a Pod, and what to do about it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

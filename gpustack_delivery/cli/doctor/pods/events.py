@@ -4,8 +4,6 @@ That is usually the newest. But Kubernetes reports some failures only once, or i
 Events, and a download's progress would hide those of the Pod's other volumes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

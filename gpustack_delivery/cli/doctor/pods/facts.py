@@ -1,7 +1,5 @@
 """Reads the facts that several diagnoses need from a Pod and its artifacts."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact

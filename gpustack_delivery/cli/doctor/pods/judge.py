@@ -1,7 +1,5 @@
 """Decides what is wrong with one Pod: first its node, then its volumes, then its containers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Finds workloads that use a model and cannot create their Pods, so that no Pod shows the error."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

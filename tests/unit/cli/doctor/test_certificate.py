@@ -1,7 +1,5 @@
 """`doctor` warns before the certificate in the chart value `worker.certificateSecret` expires."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The cluster checks of `gpustack-delivery doctor`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

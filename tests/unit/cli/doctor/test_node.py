@@ -1,7 +1,5 @@
 """The node checks of `gpustack-delivery doctor`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """`doctor` names a second worker, and gives no advice that would harm gpustack-operator."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

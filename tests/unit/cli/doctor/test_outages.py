@@ -1,7 +1,5 @@
 """Outages that are easy to miss. Each must show in `doctor`, and in a metric for its alert."""
 
-from __future__ import annotations
-
 import errno
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What `doctor` says about Pods in the states that a real kubelet writes, and about their nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

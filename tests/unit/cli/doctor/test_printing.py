@@ -1,7 +1,5 @@
 """How findings look on a narrow terminal."""
 
-from __future__ import annotations
-
 import shlex
 
 from gpustack_delivery.cli.doctor.finding import Finding

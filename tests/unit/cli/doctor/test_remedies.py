@@ -4,8 +4,6 @@ These remedies delete or restart something, or select other files. Most tests ta
 first, so a remedy that lost the node's copy of the model would fail.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -1,7 +1,5 @@
 """`doctor` and the gauge agree on which running Pods could not be started again."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

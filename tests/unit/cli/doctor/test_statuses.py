@@ -1,7 +1,5 @@
 """What `gpustack-delivery doctor` reads from the status of nodes and artifacts."""
 
-from __future__ import annotations
-
 import pytest
 
 from conformance.embedded import Embedded

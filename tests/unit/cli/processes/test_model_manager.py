@@ -1,7 +1,5 @@
 """The plugin's flags and their defaults, and the registrar's retry."""
 
-from __future__ import annotations
-
 import argparse
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """How `gpustack-delivery worker` reads its own token from `--token-file`."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

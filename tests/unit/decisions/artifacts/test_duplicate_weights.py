@@ -1,7 +1,5 @@
 """Warnings about weights that a repository has in several formats, and the suggested patterns."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from dataclasses import replace

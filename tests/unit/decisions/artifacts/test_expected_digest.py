@@ -1,7 +1,5 @@
 """Resolution of expected digests, claims, images and unknown sources."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.artifact import RESOLVED, Resolved
 from gpustack_delivery.api_types.conditions import find
 from gpustack_delivery.decisions.artifacts.outcomes import SecretLookup, StepFailure, StepSuccess

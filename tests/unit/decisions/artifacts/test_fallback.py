@@ -1,7 +1,5 @@
 """The retries, health and recovery of an artifact that fell back to its expected digest."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Missing shards are judged by the model's index, and guessed from their numbers without one."""
 
-from __future__ import annotations
-
 import json
 import re
 import tracemalloc

@@ -1,7 +1,5 @@
 """Warnings about files that the selected weights need but the patterns exclude."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

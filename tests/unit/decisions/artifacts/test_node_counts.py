@@ -1,7 +1,5 @@
 """The mean download progress in an artifact's `status.nodes`."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.node_store import ModelEntry, ModelState

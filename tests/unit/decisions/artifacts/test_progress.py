@@ -1,7 +1,5 @@
 """The `progress` subresource of an artifact."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The resolution state machine: resolving, revalidating, revoking and restoring."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import cycle
 

@@ -1,7 +1,5 @@
 """Warnings and suggestions for patterns that match no file."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

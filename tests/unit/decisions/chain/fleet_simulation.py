@@ -10,8 +10,6 @@ node from choosing until it is overdue or times out, while its watchdog goes on.
 overlap only in a long search here, although a plugin overlaps some others too.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -365,7 +363,7 @@ class Fleet(Network):
                 has_lower_rank=other.place < node.place,
                 silent=silent,
                 held_bytes=other.held,
-                has_new_bytes=any(map(gt, other.offsets, node.offsets)),
+                has_new_bytes=any(map(gt, other.offsets, node.offsets, strict=True)),
                 is_root=state.is_root,
                 source=state.sources.followed,
                 downstream=downstream,
@@ -394,7 +392,7 @@ class Fleet(Network):
             position=node.position,
             knows_chain=knows_chain,
             zones=self._zones_of(node),
-            missing=list(map(sub, self.sizes, node.offsets)),
+            missing=list(map(sub, self.sizes, node.offsets, strict=True)),
             stalled=node.stall_budget.stall is not None,
             fallback=node.stall_budget.fallback,
             began_at=node.starts_at + PERIOD_SECONDS,

@@ -1,7 +1,5 @@
 """The nodes of `fleet_simulation`, and the links that carry their bytes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -140,7 +138,7 @@ class Network:
 
     def _from_origin(self, node: Node) -> list[int]:
         """Return how many bytes of each file a node may request from the origin."""
-        missing = list(map(sub, self.sizes, node.offsets))
+        missing = list(map(sub, self.sizes, node.offsets, strict=True))
         if node.in_use[-1].origin and node.probe_share is not None:
             return [size if share == node.probe_share else 0 for share, size in enumerate(missing)]
         if node.in_use[0].origin or node.in_use[-1].origin:
@@ -207,7 +205,9 @@ class Network:
         node.origin_sent += from_origin * part
         if not node.in_use[0].origin:
             node.extra_origin_bytes += from_origin * part
-        node.offsets = tuple(map(add, node.offsets, (round(gain * part) for gain in gains)))
+        node.offsets = tuple(
+            map(add, node.offsets, (round(gain * part) for gain in gains), strict=True)
+        )
         node.held = sum(node.offsets)
         if node.held == self.size:
             node.done = True
@@ -227,7 +227,7 @@ def _fair(capacity: float, wanted: dict) -> dict:
 
 
 def beyond(theirs: tuple[int, ...], own: tuple[int, ...]) -> list[int]:
-    return [max(size, 0) for size in map(sub, theirs, own)]
+    return [max(size, 0) for size in map(sub, theirs, own, strict=True)]
 
 
 def _rate(healthy_rate: float, way: Way | None, fault: Fault | None) -> float:

@@ -3,8 +3,6 @@
 Times are compared with 100 equal nodes that all start together, where a hop takes one tick.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests how a node measures time lost to slow peers when bytes arrive unevenly."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 from math import inf
 

@@ -1,7 +1,5 @@
 """Which namespaces may mount a cached tree, and which are recorded for a new tree."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.allowed_namespaces import (

@@ -1,7 +1,5 @@
 """The backoff after a failed download: one minute, doubling up to one hour."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.decisions.node.backoff import (

@@ -1,7 +1,5 @@
 """Whether a download fits on the disk, and how kubelet's disk thresholds cap the watermarks."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.node_store import KubeletThresholds, Watermarks

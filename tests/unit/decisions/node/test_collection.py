@@ -1,7 +1,5 @@
 """Which trees, partial downloads and failure records are collected, and in which order."""
 
-from __future__ import annotations
-
 from gpustack_delivery.decisions.node.collection import (
     StoredTree,
     choose_failures,

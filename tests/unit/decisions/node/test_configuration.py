@@ -1,7 +1,5 @@
 """How Settings and ModelStores merge into a NodeModelStore's spec, and how that is validated."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Which namespace's download begins next."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """What a plugin reports in its NodeModelStore's status, and when it writes that status."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 

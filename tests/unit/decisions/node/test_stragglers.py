@@ -1,7 +1,5 @@
 """When a request counts as a straggler: far slower than the other requests to its source."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The rule for how many streams a node uses, against sources given as a rate for each number."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

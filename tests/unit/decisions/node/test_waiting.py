@@ -1,7 +1,5 @@
 """What mount calls wait for, and for how long, simulated with kubelet's backoff."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

@@ -1,7 +1,5 @@
 """Advice for containers that mount a read-only model over the Hugging Face client's HF_HOME."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """How the Pod webhook fills in the UID, digest and Secret of a model volume, or denies the Pod."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

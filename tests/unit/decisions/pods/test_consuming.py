@@ -1,7 +1,5 @@
 """The volumes and the node preference of the Pods of ModelDeployments and Instances."""
 
-from __future__ import annotations
-
 import copy
 from typing import Any
 

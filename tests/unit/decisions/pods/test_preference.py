@@ -1,7 +1,5 @@
 """Which nodes a Pod prefers, and for which Pods a term would break a second `kubectl apply`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

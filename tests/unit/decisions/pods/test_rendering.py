@@ -1,7 +1,5 @@
 """Rendering an artifact's volume and a prefetch's warm-up Pods, and parsing such Pods."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Admission rules for bindings and prefetches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

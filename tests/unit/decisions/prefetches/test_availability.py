@@ -1,7 +1,5 @@
 """A prefetch's status: counts, minReady and four conditions."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

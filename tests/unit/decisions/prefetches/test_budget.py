@@ -1,7 +1,5 @@
 """The disk space that a namespace's models use, and its ModelStoreBinding's quota status."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

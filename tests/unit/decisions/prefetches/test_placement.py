@@ -1,7 +1,5 @@
 """Which nodes a prefetch targets: by instance type, by selector, or by its model's deployments."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.consumers import InstanceType

@@ -1,7 +1,5 @@
 """Prefetch plans: Pods to create and delete, pins and the requeue delay."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A ModelStore's status: node count, capacity, overrides and overlap."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Volumes that use `artifactName`, and volume attributes that are unknown or misspelled."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest

@@ -3,8 +3,6 @@
 `PUBLISH` and `UNPUBLISH` have a row for each field of the message; a field without one fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

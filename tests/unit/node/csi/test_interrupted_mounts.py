@@ -1,7 +1,5 @@
 """A mount call that is cancelled, loses its tree or lacks a thread mounts nothing."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, PropertyMock
 
 import pytest

@@ -1,7 +1,5 @@
 """The plugin and the registrar replace a socket that somebody deleted."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor

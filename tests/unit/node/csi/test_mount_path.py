@@ -1,7 +1,5 @@
 """A volume's life in the plugin: mount call, download, mount, unmount, and restarts in between."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The Events that tell a Pod how its model arrives."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -4,8 +4,6 @@
 - After the last unmount no reference remains, and a restart empties the trash.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait

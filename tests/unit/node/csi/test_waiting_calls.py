@@ -1,7 +1,5 @@
 """Mount calls that wait for a download: they return when it ends and block no other call."""
 
-from __future__ import annotations
-
 import os
 import threading
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Helpers that create artifacts, Secrets and Pods in an emulated installation."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

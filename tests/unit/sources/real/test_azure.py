@@ -1,7 +1,5 @@
 """The client for Azure Blob Storage and the commands that read it, against Azurite."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """A Pod gets a model from Azurite with nothing but the manual's ServiceAccount."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from urllib.parse import parse_qs

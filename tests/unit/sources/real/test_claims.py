@@ -1,7 +1,5 @@
 """A namespace cannot get a cached private model by publishing its hashes without its bytes."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What every kind of source must do, from a private model to Pods on two nodes."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

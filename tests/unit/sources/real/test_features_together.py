@@ -1,7 +1,5 @@
 """Signatures, patterns, imports, prefetches and peers work together for every kind of source."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

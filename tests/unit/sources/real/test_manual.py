@@ -1,7 +1,5 @@
 """Runs the manual's commands for publishing your own weights, on a folder with odd files."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The OCI client against real registries, with artifacts that the real `oras` pushes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The S3 client and the commands that read buckets, against a real MinIO."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Verifies signatures made by the real model-signing and cosign, in a real bucket and registry."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`export` and `import` with full disks, damaged exports and concurrent garbage collection."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

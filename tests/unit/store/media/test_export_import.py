@@ -1,7 +1,5 @@
 """`export` and `import` bring trees to a cluster without a hub, and refuse damaged exports."""
 
-from __future__ import annotations
-
 import io
 import sys
 import tarfile

@@ -1,7 +1,5 @@
 """The lock of a folder that `pull` writes to."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

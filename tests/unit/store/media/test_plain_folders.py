@@ -1,7 +1,5 @@
 """How `pull` fills a user's folder beside other pulls, and on filesystems that misbehave."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

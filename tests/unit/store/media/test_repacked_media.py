@@ -1,7 +1,5 @@
 """`import` of exports that were repacked, compressed or nested, and of files that are no export."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import sys

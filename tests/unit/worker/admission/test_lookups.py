@@ -1,7 +1,5 @@
 """Tests the webhooks' API reads (lookups): their concurrency, deadline and thread limit."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Admission of bindings and prefetches: lookups and concurrent requests."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Sequence

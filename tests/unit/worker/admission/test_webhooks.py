@@ -1,7 +1,5 @@
 """AdmissionReview requests and responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

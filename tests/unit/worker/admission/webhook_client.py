@@ -1,7 +1,5 @@
 """Sends AdmissionReviews to the webhooks' handler, as the API server does."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs the artifact controller on a small cluster."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

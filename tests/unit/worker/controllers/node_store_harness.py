@@ -1,7 +1,5 @@
 """Runs the NodeModelStore controller on a small cluster."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, Json
 from gpustack_delivery.worker.controllers.node_stores import NodeStores
 from tests.unit.emulated_kube import EmulatedKube

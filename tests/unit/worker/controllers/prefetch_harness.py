@@ -1,7 +1,5 @@
 """Runs the controllers of stores, bindings, prefetches and pins on a small cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gpustack_delivery.api_types.resources import (

@@ -1,7 +1,5 @@
 """The artifact controller: Events, hub Settings, node counts and finalizers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock

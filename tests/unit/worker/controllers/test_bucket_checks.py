@@ -1,7 +1,5 @@
 """Tests how the worker rechecks an S3 artifact, and refreshes its temporary keys from STS."""
 
-from __future__ import annotations
-
 import base64
 import json
 from contextlib import contextmanager

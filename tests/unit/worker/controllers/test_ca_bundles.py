@@ -1,7 +1,5 @@
 """The worker maintains the webhook configurations' `caBundle` and no other field."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

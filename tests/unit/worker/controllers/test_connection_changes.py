@@ -1,7 +1,5 @@
 """A changed endpoint, proxy or CA bundle is tried at once, and revokes nothing early."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

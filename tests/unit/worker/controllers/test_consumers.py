@@ -1,7 +1,5 @@
 """The Events of a ModelDeployment that creates no Pods."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.consumers import INSTANCES, MODEL_DEPLOYMENTS

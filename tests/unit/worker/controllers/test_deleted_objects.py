@@ -1,7 +1,5 @@
 """Writes to deleted or recreated objects are neither failures nor logged."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tests how kubelet's disk thresholds are read from configz into the NodeModelStore."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, NODES

@@ -1,7 +1,5 @@
 """The NodeModelStore controller: drift, invalid Settings and deleted Nodes."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The Event on Pods that are stuck in Terminating on a node without the plugin."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gpustack_delivery.api_types.resources import DRIVER_NAME, EVENTS, PODS

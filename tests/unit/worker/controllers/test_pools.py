@@ -1,7 +1,5 @@
 """The index of stores and nodes, compared with brute-force matching."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

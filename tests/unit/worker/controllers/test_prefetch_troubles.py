@@ -1,7 +1,5 @@
 """Tests prefetches whose target nodes are out of service, or whose warm-up Pods are refused."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

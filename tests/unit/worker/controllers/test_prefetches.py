@@ -1,7 +1,5 @@
 """The ModelPrefetch controller: idle clusters, retries and rejected Pods."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.artifact import FINALIZER
 from gpustack_delivery.api_types.resources import (
     EVENTS,

@@ -1,7 +1,5 @@
 """Tests pull Pods, which pull a pending Pod's images while its model is still downloading."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 The worker's real controllers and clients talk to fake servers, which can fail as a proxy would.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

@@ -1,7 +1,5 @@
 """The timeout of hub queries, against a hub that never responds."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Removal of the startup taint."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, NODES
 from gpustack_delivery.worker.controllers.startup_taint import StartupTaint
 from tests.unit.emulated_kube import EmulatedKube

@@ -1,7 +1,5 @@
 """The statuses of ModelStores and ModelStoreBindings follow the cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.api_types.resources import (

@@ -1,7 +1,5 @@
 """A token is checked once for each version of its Secret, however many artifacts use it."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.resources import EVENTS, MODEL_ARTIFACTS, SECRETS
 from gpustack_delivery.kube.objects import list_all
 from tests.unit.emulated_kube import EmulatedKube

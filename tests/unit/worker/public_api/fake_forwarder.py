@@ -1,7 +1,5 @@
 """Canned responses to forwarded requests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Authorization by SubjectAccessReview, which fails closed."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Request-header authentication with the front proxy's certificate."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

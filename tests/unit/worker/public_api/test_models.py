@@ -1,7 +1,5 @@
 """Server-side apply through the public API, by a user who may patch but not create."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

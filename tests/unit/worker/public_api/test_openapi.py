@@ -1,7 +1,5 @@
 """The content and refresh of the public OpenAPI documents."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Live progress: its limits, and plugins that time out or send invalid data."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests the conversion of objects and patches between the public v1 and the stored v1alpha1."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

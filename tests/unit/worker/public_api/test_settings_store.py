@@ -1,7 +1,5 @@
 """The status of Setting objects."""
 
-from __future__ import annotations
-
 from gpustack_delivery.api_types.resources import SECRETS, Json
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.worker.public_api.settings_store import Edit, SettingsStore

@@ -1,7 +1,5 @@
 """Parsing of paths, verbs, RBAC attributes and Accept headers."""
 
-from __future__ import annotations
-
 import pytest
 
 from gpustack_delivery.httpd import Headers, Request

@@ -1,7 +1,5 @@
 """A proxied watch survives upstream read timeouts, and ends at its own timeout."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from urllib.parse import parse_qsl, urlencode, urlsplit

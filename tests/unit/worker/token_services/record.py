@@ -7,8 +7,6 @@ token, an empty environment and a server on loopback. Only their credentials tha
 a file are used, which ask no metadata service.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

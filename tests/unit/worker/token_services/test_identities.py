@@ -1,7 +1,5 @@
 """A ServiceAccount's identity at Google and Azure, from a Secret's annotations to the status."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Our requests to Google and Entra equal those of their own libraries; `record` records those."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 
