@@ -143,16 +143,16 @@ class Config:
             return
         log = os.open(self._log(name), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
         try:
+            # The argument `setsid` fails on Pythons built for an old C library, as conda's are.
             pid = os.posix_spawnp(
-                command[0],
-                command,
+                "setsid",
+                ["setsid", *command],
                 {**self.environment(), **(extra_env or {})},
                 file_actions=[
                     (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
                     (os.POSIX_SPAWN_DUP2, log, 1),
                     (os.POSIX_SPAWN_DUP2, log, 2),
                 ],
-                setsid=True,
             )
         finally:
             os.close(log)
