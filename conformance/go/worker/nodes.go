@@ -9,7 +9,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	storagev1 "k8s.io/api/storage/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/rest"
 	ctrl "sigs.k8s.io/controller-runtime"
@@ -59,7 +58,7 @@ func (r *nodeReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.
 		delete(r.kubeletDue, req.Name)
 		return ctrl.Result{}, client.IgnoreNotFound(err) // The garbage collector removes the store.
 	}
-	store := &api.NodeModelStore{ObjectMeta: metav1.ObjectMeta{Name: node.Name}}
+	store := &api.NodeModelStore{Name: node.Name}
 	if served, err := r.served(ctx, store); err != nil || !served {
 		return ctrl.Result{}, err
 	}

@@ -80,12 +80,12 @@ func warmUpPod(intent *intent, node, image string) *corev1.Pod {
 		volume.NodePublishSecretRef = &corev1.LocalObjectReference{Name: source.SecretRef.Name}
 	}
 	return &corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Namespace: artifact.Namespace, Name: podName(intent, node)},
+		Namespace: artifact.Namespace, Name: podName(intent, node),
 		Spec: corev1.PodSpec{
 			NodeName:      node,
 			Tolerations:   []corev1.Toleration{{Operator: corev1.TolerationOpExists}},
 			RestartPolicy: corev1.RestartPolicyOnFailure,
-			Volumes:       []corev1.Volume{{Name: "model", VolumeSource: corev1.VolumeSource{CSI: volume}}},
+			Volumes:       []corev1.Volume{{Name: "model", CSI: volume}},
 			Containers: []corev1.Container{{
 				Name:         "warm-up",
 				Image:        image,

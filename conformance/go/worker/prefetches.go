@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -51,7 +50,7 @@ func (r *prefetchReconciler) Reconcile(ctx context.Context, prefetch *api.ModelP
 	var next alarm
 	states, failures := map[string]api.State{}, sets.New[string]()
 	for _, node := range intent.targetsAmong(nodes.Items) {
-		store := &api.NodeModelStore{ObjectMeta: metav1.ObjectMeta{Name: node.Name}}
+		store := &api.NodeModelStore{Name: node.Name}
 		if _, err := find(ctx, r, "", node.Name, store); err != nil {
 			return ctrl.Result{}, err
 		}
