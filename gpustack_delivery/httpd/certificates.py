@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from gpustack_delivery.host import kernel
 from gpustack_delivery.httpd.pem import key_pem, read_certificates, read_key
 
 _WARNING_SECONDS = 14 * 86400.0
@@ -257,11 +258,11 @@ def _private_file(text: str) -> Iterator[str]:
     """Yield the path of a private temporary file that holds `text`, in memory if possible."""
     with ExitStack() as stack:
         try:
-            descriptor = os.memfd_create("gpustack-tls")
+            descriptor = kernel.memory_file("gpustack-tls")
             stack.callback(os.close, descriptor)
             path = Path(f"/proc/self/fd/{descriptor}")
             path.write_text(text)
-        except AttributeError, OSError:  # not Linux, no /proc, or a security policy forbids it
+        except OSError:  # not Linux, no /proc, or a security policy forbids it
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="gpustack-tls-"))
             path = Path(folder, "tls.pem")
             path.write_text(text)

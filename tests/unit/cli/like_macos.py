@@ -32,7 +32,7 @@ LINUX_NAMES = {
     # macOS has SO_RCVLOWAT, but refuses to set it once the connection has been reset.
     "socket": r"TCP_(CORK|KEEPIDLE|USER_TIMEOUT|QUICKACK)|SO_(PEERCRED|RCVLOWAT)|MSG_MORE",
 }
-LINUX_FUNCTIONS = {"fallocate", "sync_file_range", "renameat2", "umount2", "prctl"}
+LINUX_FUNCTIONS = {"fallocate", "sync_file_range", "renameat2", "umount2", "prctl", "memfd_create"}
 F_FULLFSYNC = 51
 ENOTSUP = 4500
 """A made-up error number, because on macOS ENOTSUP differs from EOPNOTSUPP."""

@@ -1,9 +1,7 @@
 """HTTPS, certificates and failed handshakes."""
 
-import ctypes
 import http.client
 import ipaddress
-import os
 import ssl
 import tempfile
 import threading
@@ -122,7 +120,7 @@ def test_a_private_key_appears_in_no_repr_and_leaves_no_file(
     def forbidden(_name: str) -> int:
         raise PermissionError
 
-    monkeypatch.setattr(os, "memfd_create", forbidden, raising=False)
+    monkeypatch.setattr("gpustack_delivery.host.kernel.memory_file", forbidden)
     pair = authority.issue("server", ["localhost"])
     assert "PRIVATE" not in repr(pair)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
@@ -130,15 +128,9 @@ def test_a_private_key_appears_in_no_repr_and_leaves_no_file(
     assert list(tmp_path.iterdir()) == []
 
 
-def memory_file(name: str) -> int:
-    """Return the descriptor of a new in-memory file; conda's Python lacks `os.memfd_create`."""
-    return ctypes.CDLL(None).memfd_create(name.encode(), 0)
-
-
 def test_a_server_starts_without_a_usable_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(os, "memfd_create", memory_file, raising=False)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "absent"))
     pair = self_signed(["127.0.0.1"])
     trusting = ssl.create_default_context(cadata=pair.certificate_pem)
