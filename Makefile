@@ -45,7 +45,7 @@ help: ## list the main targets; docs/testing.md has the others
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: $(READY) ## create .venv with the locked dependencies; the other targets do so when they need it
-$(READY): pyproject.toml requirements/dev.lock
+$(READY): .python-version pyproject.toml requirements/dev.lock
 	@$(MAKE_VENV) $(VENV)
 	@echo "Setting up $(VENV), once: it needs about 800 MB of disk and takes some minutes."
 	$(BIN)/python -m tests.progress pip $(BIN)/python -m pip install --disable-pip-version-check --require-hashes -r requirements/dev.lock
@@ -53,7 +53,7 @@ $(READY): pyproject.toml requirements/dev.lock
 	$(BIN)/python -m tests.clients
 	@touch $(READY)
 
-$(DEMO)/.ready: pyproject.toml requirements/demo.lock requirements/build.lock
+$(DEMO)/.ready: .python-version pyproject.toml requirements/demo.lock requirements/build.lock
 	@$(MAKE_VENV) $(DEMO)
 	@echo "Setting up $(DEMO), once, with only what the demo needs: about 200 MB."
 	@echo "  1/2 the packages of requirements/demo.lock"
@@ -220,7 +220,7 @@ upgrades: $(READY)
 walk: $(READY)
 	$(BIN)/python -m tests.writers $(WALK_ARGS)
 
-$(LOWEST)/.ready: requirements/lowest.lock
+$(LOWEST)/.ready: requirements/lowest.lock .python-version
 	@$(MAKE_VENV) $(LOWEST)
 	$(LOWEST)/bin/python -m tests.progress pip $(LOWEST)/bin/python -m pip install --disable-pip-version-check --no-compile --only-binary :all: --require-hashes -r $<
 	$(LOWEST)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps -e .
@@ -234,7 +234,7 @@ lowest: $(LOWEST)/.ready
 huggingface: $(READY)
 	$(PYTEST) tests/unit/demo -m online
 
-$(ENGINES)/.ready: pyproject.toml requirements/engines.lock
+$(ENGINES)/.ready: .python-version pyproject.toml requirements/engines.lock
 	@$(MAKE_VENV) $(ENGINES)
 	@echo "Setting up $(ENGINES), once: 1.3 GB with PyTorch's CPU build, several more if pip finds only the CUDA one."
 	$(ENGINES)/bin/python -m tests.progress pip $(ENGINES)/bin/python -m pip install --disable-pip-version-check --no-compile --require-hashes -r requirements/engines.lock

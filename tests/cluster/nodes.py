@@ -209,7 +209,8 @@ def load(config: Config, node: int, images: Iterable[Image]) -> None:
 
 def _record_loaded(config: Config, node: int, images: Iterable[Image]) -> None:
     for image in images:
-        (config.disk(node) / f"{image.archive.name}.loaded").write_text(image.state)
+        # An image takes its names from any other archive that had them.
+        (config.disk(node) / f"{image.names[0].replace('/', '_')}.loaded").write_text(image.state)
 
 
 def _pods(node: int) -> str:
