@@ -108,12 +108,15 @@ def install(config: Config, extra: Mapping[str, str]) -> list[str]:
 
 
 def install_python(root: Path, version: str) -> None:
-    """Add a Python to a Debian's root folder, in /usr/local as in Docker's official images."""
-    prefix = root / "usr" / "local"
+    """Add a Python to a Debian's root folder, under the names that Docker's images give it."""
+    # In /usr/local, its libraries would replace the system's.
+    prefix = root / "opt" / "python"
     try:
-        conda.install(prefix, f"python={version}", mounted_at=Path("/usr/local"))
+        conda.install(prefix, f"python={version}", mounted_at=Path("/opt/python"))
     except conda.NotInstalled as error:
         raise ClusterUnavailable(f"Python {version} cannot be installed: {error}") from error
+    for name in ("python", "python3"):
+        (root / "usr" / "local" / "bin" / name).symlink_to("/opt/python/bin/python3")
     # Those images trust the system's CAs.
     (prefix / "ssl" / "cert.pem").unlink()
     (prefix / "ssl" / "cert.pem").symlink_to("/etc/ssl/certs/ca-certificates.crt")
