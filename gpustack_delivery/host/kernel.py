@@ -39,7 +39,6 @@ _MOUNT_ATTR_RDONLY_NOSUID_NODEV: Final = 0x1 | 0x2 | 0x4
 _FALLOC_FL_KEEP_SIZE: Final = 1
 _SYNC_FILE_RANGE_WRITE: Final = 0x2
 _RENAME_NOREPLACE: Final = 1
-_MFD_CLOEXEC: Final = 0x1
 _FICLONE: Final = 0x40049409
 _FS_IOC_FIEMAP: Final = 0xC020660B
 _FIEMAP: Final = struct.Struct("=QQIIII" + "QQQ16xI12x")  # a request with room for one extent
@@ -167,17 +166,12 @@ def _mount(source: Path, target: Path, flags: int) -> None:
     _call("mount", os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(flags), None)
 
 
-def _call(name: str, *arguments: object) -> int:
+def _call(name: str, *arguments: object) -> None:
     """Call a libc function by name; raise OSError if it fails, with ENOSYS if libc lacks it."""
     function = getattr(_libc, name, None)
     if function is None:
         raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
-    return _check(function(*arguments))
-
-
-def memory_file(name: str) -> int:
-    """Return the descriptor of a new file in memory; conda's Python lacks `os.memfd_create`."""
-    return _call("memfd_create", name.encode(), _MFD_CLOEXEC)
+    _check(function(*arguments))
 
 
 def _syscall(number: int, *arguments: object) -> int:

@@ -6,6 +6,7 @@ gives it one that exists only in memory. A server therefore starts even while ev
 The validity period is fixed, from 2020 to 2099.
 """
 
+import ctypes
 import ipaddress
 import os
 import ssl
@@ -22,9 +23,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from gpustack_delivery.host import kernel
 from gpustack_delivery.httpd.pem import key_pem, read_certificates, read_key
 
+_MFD_CLOEXEC = 0x1
 _WARNING_SECONDS = 14 * 86400.0
 _NOT_BEFORE = datetime(2020, 1, 1, tzinfo=UTC)
 _NOT_AFTER = datetime(2099, 12, 31, tzinfo=UTC)
@@ -253,16 +254,24 @@ def server_context(pair: KeyPair, client_ca: str | None = None) -> ssl.SSLContex
     return context
 
 
+def _memory_file() -> int:
+    """Return the descriptor of a new file in memory; conda's Python lacks `os.memfd_create`."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"gpustack-tls", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "no file can be created in memory")
+    return descriptor
+
+
 @contextmanager
 def _private_file(text: str) -> Iterator[str]:
     """Yield the path of a private temporary file that holds `text`, in memory if possible."""
     with ExitStack() as stack:
         try:
-            descriptor = kernel.memory_file("gpustack-tls")
+            descriptor = _memory_file()
             stack.callback(os.close, descriptor)
             path = Path(f"/proc/self/fd/{descriptor}")
             path.write_text(text)
-        except OSError:  # not Linux, no /proc, or a security policy forbids it
+        except AttributeError, OSError:  # not Linux, no /proc, or a security policy forbids it
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="gpustack-tls-"))
             path = Path(folder, "tls.pem")
             path.write_text(text)

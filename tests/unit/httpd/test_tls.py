@@ -117,10 +117,10 @@ def test_subject_alternative_names_have_the_right_type(authority: Authority) -> 
 def test_a_private_key_appears_in_no_repr_and_leaves_no_file(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def forbidden(_name: str) -> int:
+    def forbidden() -> int:
         raise PermissionError
 
-    monkeypatch.setattr("gpustack_delivery.host.kernel.memory_file", forbidden)
+    monkeypatch.setattr("gpustack_delivery.httpd.certificates._memory_file", forbidden)
     pair = authority.issue("server", ["localhost"])
     assert "PRIVATE" not in repr(pair)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
