@@ -134,7 +134,7 @@ def test_an_unreadable_folder_is_reported_with_its_error(
     with monkeypatch.context() as broken:
         broken.setattr(os, "scandir", failing)
         skipped = node.collect().skipped
-        expected = "the filesystem failed" if place == "partial" else ""
+        expected = "the filesystem failed" if place == "partial" else None
         assert skipped == expected
         node.stop()
         node.start(wait=False)
