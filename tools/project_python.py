@@ -40,6 +40,8 @@ def _create(folder: str) -> None:
     python = Path(folder, "bin", "python")
     ours = Path(folder, "lib", "python{}.{}".format(*sys.version_info))
     clear = ["--clear"] if python.is_symlink() and not ours.is_dir() else []
+    if clear and Path(folder).resolve().parent != ROOT:  # it may hold the user's own packages
+        sys.exit(f"{folder} has another Python than {WANTED}: name a new folder.")
     if not _succeeds(sys.executable, "-m", "venv", *clear, folder):
         sys.exit(1)
 

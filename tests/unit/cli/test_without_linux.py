@@ -179,3 +179,14 @@ def test_make_says_what_is_missing_before_it_installs(tmp_path, target, change, 
     assert advice in ours
     assert done.returncode == 2
     assert list(tmp_path.glob("venv*")) == []
+
+
+def test_make_keeps_an_environment_of_another_python_outside_the_checkout(tmp_path):
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin" / "python").symlink_to(sys.executable)
+    (tmp_path / "lib" / "python3.11").mkdir(parents=True)
+    command = [sys.executable, ROOT / "tools" / "project_python.py", "--venv", tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - our own script
+    assert (tmp_path / "lib" / "python3.11").is_dir()
+    assert done.returncode == 1
+    assert "name a new folder" in done.stderr
