@@ -36,8 +36,8 @@ def main(arguments: list[str]) -> int:
         parser.error(f"no clock is served at {args.socket}: {error.strerror}")
     try:
         return int(program.run(flag_parser.parse_args(flags), clock))
-    except DeliveryError as fault:
-        parser.error(str(fault))
+    except DeliveryError as error:
+        parser.error(str(error))
     finally:
         clock.close()
 

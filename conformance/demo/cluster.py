@@ -129,7 +129,7 @@ class DemoCluster:
         """Poll until `probe` returns a true value, and return that value.
 
         Raises:
-            Fault: the wait timed out.
+            ExternalError: the wait timed out.
         """
         try:
             return eventually(probe, timeout_seconds=seconds, interval_seconds=_POLL_SECONDS)
@@ -147,7 +147,7 @@ class DemoCluster:
         The aggregator returns 503 for the public API until it has found its Service's endpoint.
 
         Raises:
-            Fault: the wait timed out.
+            ExternalError: the wait timed out.
         """
         config = json.loads(self.cluster.kubeconfig().read_text(encoding="utf-8"))
         server = config["clusters"][0]["cluster"]["server"]

@@ -69,14 +69,14 @@ def _choose_model(args: argparse.Namespace, screen: Screen, exits: ExitStack) ->
     try:
         with screen.waiting(f"asking {hub.endpoint} for {selection}"):
             return open_repository(selection, hub)
-    except SourceError as fault:
-        if fault.answered:
+    except SourceError as error:
+        if error.answered:
             raise
         # No fallback for a named repository: a script would not notice the substitution.
         if args.repository:
             advice = "check HTTPS_PROXY, SSL_CERT_FILE and HF_ENDPOINT, or try --generated"
-            raise SourceError(fault.reason, f"{fault}: {advice}") from None
-        screen.warn(f"{fault}: going on with a generated model on an emulated hub")
+            raise SourceError(error.reason, f"{error}: {advice}") from None
+        screen.warn(f"{error}: going on with a generated model on an emulated hub")
     return _generated_model(Patterns(), exits)
 
 

@@ -124,8 +124,8 @@ def open_repository(selection: Selection, hub: RemoteHub) -> Model:
             commit = client.resolve(selection.repository, selection.revision, hub.token)
             client.probe(selection.repository, commit, hub.token, EVERYTHING)
             listed = client.list_tree(selection.repository, commit, hub.token, taken)
-    except SourceError as fault:
-        raise _explained(fault, selection, hub) from None
+    except SourceError as error:
+        raise _explained(error, selection, hub) from None
     manifest = Manifest.of(listed)
     note = describe_patterns(selection.patterns, taken.paths) or ""
     if not manifest.entries:
@@ -147,8 +147,8 @@ def open_folder(path: Path, patterns: Patterns) -> Model:
     try:
         with Progress("hashing") as progress:
             manifest = Manifest.of(read_folder(path, patterns, on_progress=progress.show))
-    except SourceError as fault:
-        raise ConfigurationError(f"--model-dir: {fault}: rename it") from fault
+    except SourceError as error:
+        raise ConfigurationError(f"--model-dir: {error}: rename it") from error
     for entry in manifest.entries:
         if read_pointer(path / entry.path):
             raise ConfigurationError(
@@ -176,14 +176,14 @@ def _advice(text: str) -> str:
     return "name one, or a folder with --model-dir"
 
 
-def _explained(fault: SourceError, selection: Selection, hub: RemoteHub) -> SourceError:
-    """Return a copy of a fault whose message names the hub and, for a denial, what to do."""
-    message = f"{selection} at {hub.endpoint}: {fault}"
-    if not fault.answered:
-        message = f"{hub.endpoint} cannot be reached ({fault})"
-    elif fault.reason is ResolutionReason.ACCESS_DENIED:
+def _explained(error: SourceError, selection: Selection, hub: RemoteHub) -> SourceError:
+    """Return a copy of an error whose message names the hub and, for a denial, what to do."""
+    message = f"{selection} at {hub.endpoint}: {error}"
+    if not error.answered:
+        message = f"{hub.endpoint} cannot be reached ({error})"
+    elif error.reason is ResolutionReason.ACCESS_DENIED:
         advice = "set HF_TOKEN if it is private or gated"
         if hub.token:
             advice = "that your token (HF_TOKEN, or the login of `hf`) is valid and has access"
         message += f": check the name, and {advice}"
-    return SourceError(fault.reason, message, answered=fault.answered)
+    return SourceError(error.reason, message, answered=error.answered)

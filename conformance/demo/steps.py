@@ -1,6 +1,6 @@
 """The demo's steps: resolve an artifact, mount it in three Pods, and refuse a fourth.
 
-A failed check is printed and recorded in the `Outcome`; a step that cannot go on raises a Fault.
+A failed check is printed and recorded in the `Outcome`; a step that cannot go on raises an error.
 """
 
 from collections import Counter
@@ -34,7 +34,7 @@ def run_steps(demo: DemoCluster, model: Model, screen: Screen) -> Outcome:
     """Run all steps and return what they measured.
 
     Raises:
-        Fault: the artifact is not resolved, a download failed, or a step timed out.
+        ExternalError: the artifact is not resolved, a download failed, or a step timed out.
     """
     return _Steps(demo, model, screen).run_steps()
 
