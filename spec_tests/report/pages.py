@@ -68,18 +68,14 @@ def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> 
 
 def _legend(reports: Sequence[submitted.SubmittedReport]) -> str:
     """Return the paragraph that says where a page's verdicts come from."""
-    by_suite: dict[str, list[str]] = {}
-    for report in reports:
-        by_suite.setdefault(report.suite, []).append(f"[{report.name}](../{report.page})")
-    stored = [f"{'; '.join(links)}, judged by {suite}" for suite, links in by_suite.items()]
     sentences = [
         "Each rule shows its [verdict](../conformance-reports.md#verdicts) for our implementation "
         "on the target `in-process`."
     ]
-    if stored:
+    if reports:
         sentences.append(
-            "Its other verdicts are from the stored reports, and are about the versions that "
-            f"those name: {'; '.join(stored)}."
+            "Its other verdicts are from [the stored reports]"
+            "(../conformance.md#submitted-reports), and are about the versions that those name."
         )
     sentences.append(
         "The manual explains [levels](../conformance-reports.md#levels) and "
