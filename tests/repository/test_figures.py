@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from gpustack_delivery.net import tls_records
 from tests.performance import contenders, xet
 from tests.performance.__main__ import FOR_A_RELEASE, MEASUREMENTS
 from tests.performance.bench import OURS, Bench, Disturbed
@@ -58,6 +59,16 @@ def beside_a_release(ours: list[float]) -> dict:
 def test_a_time_near_or_beyond_its_limit_gets_more_rounds_before_it_decides(ours, ok):
     found = beside_a_release(ours)
     assert (found["ok"], found["rounds"]) == (ok, len(ours))
+
+
+def test_an_earlier_release_reads_tls_as_fast_as_it_did_on_its_own_python(tmp_path, monkeypatch):
+    file = tmp_path / "gpustack_delivery/net/tls_records.py"
+    file.parent.mkdir(parents=True)
+    file.write_text("_NEWEST_PYTHON: Final = (3, 14)\n")
+    shutil.copytree(ROOT / "chart", tmp_path / "chart")
+    monkeypatch.setattr("tests.performance.builds.released", lambda *_: tmp_path)
+    Build.of_commit("earlier", tmp_path)
+    assert file.read_text() == f"_NEWEST_PYTHON: Final = {tls_records._NEWEST_PYTHON}\n"
 
 
 @pytest.mark.parametrize(
