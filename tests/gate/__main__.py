@@ -80,7 +80,7 @@ def _run_tests(parts: Sequence[Part]) -> int:
 
 def _gate(args: argparse.Namespace) -> int:
     parts = _chosen([_RECORDS, *GATE], args)
-    commit = clean_commit(with_docs=True)
+    commit = clean_commit(with_results=True)
     runner = _release_runner(parts)
     found = {part: _read_records() if part == _RECORDS else runner.run(part) for part in parts}
     _print_table(found)
@@ -90,7 +90,7 @@ def _gate(args: argparse.Namespace) -> int:
         say(f"The gate has NOT passed. To repeat what is left: make gate PARTS='{' '.join(left)}'")
         return 1
     subject = "The gate has" if set(parts) >= {_RECORDS, *GATE} else "These parts have"
-    if commit and commit == clean_commit(with_docs=True):
+    if commit and commit == clean_commit(with_results=True):
         say(f"{subject} passed at {commit}.")
     else:
         say(f"{subject} passed, but not for one commit: the files have changed.")
@@ -118,7 +118,7 @@ def _periodic(args: argparse.Namespace) -> int:
     pieces = records.stalest_first(_chosen(PERIODIC, args))
     commit = clean_commit()
     if not commit:
-        raise _Refused("each result names its commit: first commit all changes outside docs/")
+        raise _Refused("each result names its commit: first commit all changes")
     runner = _release_runner(pieces)
     ends = time.monotonic() + 60 * args.minutes
     found = {}

@@ -2,14 +2,27 @@
 
 import os
 import subprocess
+from typing import Final
+
+_RESULTS: Final = (
+    "docs/benchmarks.md",
+    "docs/checks",
+    "docs/conformance",
+    "docs/conformance.md",
+    "docs/performance.json",
+    "docs/pictures/headline.svg",
+    "docs/reference",
+    "docs/rules",
+)
+"""What the periodic checks write. Other pages are their input: some run the manual's commands."""
 
 
-def clean_commit(*, with_docs: bool = False) -> str:
+def clean_commit(*, with_results: bool = False) -> str:
     """Return the commit that is checked out, or "" if there is none or the files differ from it.
 
-    Unless `with_docs`, docs/ may differ, because the periodic checks store their results there.
+    Unless `with_results`, the stored results of the periodic checks may differ.
     """
-    paths = () if with_docs else (":!docs",)
+    paths = [] if with_results else [f":!{path}" for path in _RESULTS]
     try:
         changes = _git("status", "--porcelain", "--untracked-files=normal", "--", *paths)
         commit = _git("rev-parse", "HEAD")

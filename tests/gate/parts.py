@@ -4,7 +4,7 @@ The budgets are for two cores of a Xeon without SHA extensions, the slowest mach
 measured. The gate's are full, so a new part has to displace an old one into the periodic table.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from tests.cluster.releases import RELEASES
@@ -23,10 +23,11 @@ class Part:
 
     Args:
         minutes: its budget, or 0 if it has none.
-        make: the arguments of its `make` command, if they are more than its name. In a periodic
-            piece, `{output}` is a folder for conformance reports that are to be stored.
+        make: the arguments of its `make` command, if they are more than its name. `{output}` is a
+            folder for conformance reports, which are stored if it is a periodic piece.
         needs: what it cannot start without: a name of `spec_tests.needs`, or a program on PATH.
         not_hosted: why a runner of GitHub cannot do it; "" if it can.
+        level: a level that its report, `{output}/report.json`, has to show as met.
     """
 
     name: str
@@ -34,6 +35,7 @@ class Part:
     make: str = ""
     needs: tuple[str, ...] = ()
     not_hosted: str = ""
+    level: str | None = None
 
 
 def _on_kind(name: str, minutes: int, arguments: str) -> Part:
@@ -86,7 +88,7 @@ GATE: Final = (
     Part("upgrade-plugins", 4, f"upgrades PYTEST_ARGS='-k {RELEASES[-1]}'", _MOUNTS),
     Part("conformance", 14, needs=_MOUNTS),
     _benchmark("bench-release", 15, "bench-release", *_LINKS),
-    _on_kind("kind-core", 25, "--level core"),
+    replace(_on_kind("kind-core", 25, "--level core --report {output}"), level="core"),
 )
 """What every release runs, in this order."""
 

@@ -1,5 +1,6 @@
 """Runs the `make` command of a check, and derives its result from its status and its skips."""
 
+import json
 import os
 import shlex
 import shutil
@@ -117,7 +118,7 @@ class Runner:
             return Result(Outcome.FAILED, seconds, "stopped, because it seemed to hang")
         if status:
             return Result(Outcome.FAILED, seconds)
-        return _without_a_failure(seconds, ran, reasons)
+        return _unmet_level(part, seconds) or _without_a_failure(seconds, ran, reasons)
 
     def _make(self, part: Part, omissions_file: str) -> int | None:
         """Run a check's command; return its exit status, or None if it had to be stopped."""
@@ -135,6 +136,17 @@ class Runner:
             return None
         finally:
             self._running = None
+
+
+def _unmet_level(part: Part, seconds: float) -> Result | None:
+    """Return a failure if a check's level is not met, which the suite's status does not show."""
+    if part.level is None:
+        return None
+    report = output_folder(part) / "report.json"
+    verdict = json.loads(report.read_text("utf-8"))["levels"][part.level]
+    if verdict == "met":
+        return None
+    return Result(Outcome.FAILED, seconds, f"{part.level} is {verdict}: see {report}")
 
 
 def _without_a_failure(seconds: float, ran: int, reasons: Sequence[str]) -> Result:

@@ -70,6 +70,7 @@ class Checkout:
         self.work.mkdir()
         self.environment = os.environ | {"PYTHONPATH": str(ROOT), "MAKEFLAGS": ""}
         (self.work / "test_some.py").write_text(_TESTS)
+        self.core_on_kind("met")
         (folder / "Makefile").write_text(_MAKEFILE)
         (folder / ".gitignore").write_text("work/\nbuild/\n")
         self._git("init")
@@ -96,6 +97,10 @@ class Checkout:
 
     def script(self, target: str, text: str) -> None:
         (self.work / target).write_text(text)
+
+    def core_on_kind(self, verdict: str) -> None:
+        folder, report = "build/periodic/kind-core", json.dumps({"levels": {"core": verdict}})
+        self.script("kind-anew", f"mkdir -p {folder}; echo '{report}' >{folder}/report.json")
 
     def start(self, *arguments: str, missing: str = "", patch: str = "") -> subprocess.Popen[str]:
         (self.work / "ran").write_text("")
@@ -212,6 +217,12 @@ def test_a_result_is_stored_only_for_the_files_of_a_commit(checkout: Checkout) -
     assert "but not for one commit" in checkout.run("gate", "check")[1]
 
 
+def test_no_result_is_stored_for_a_page_that_is_not_committed(checkout: Checkout) -> None:
+    (checkout.folder / "docs").mkdir()
+    (checkout.folder / "docs/tutorial.md").touch()
+    assert (checkout.run("periodic", "tutorial")[0], checkout.ran) == (2, [])
+
+
 def test_the_gate_names_no_commit_while_the_results_are_not_in_it(checkout: Checkout) -> None:
     checkout.run("periodic")
     assert "but not for one commit" in checkout.run("gate", "periodic")[1]
@@ -266,6 +277,13 @@ def test_what_could_not_run_is_never_shown_as_passed(checkout: Checkout) -> None
     assert "\ncluster-oldest not run needs a cluster; needs root\n" in output
     assert "\nkind-core not run needs docker\n" in output
     assert "make gate PARTS='cluster-oldest kind-core'" in output
+
+
+def test_the_gate_fails_if_core_is_incomplete_on_kind(checkout: Checkout) -> None:
+    checkout.core_on_kind("incomplete")
+    status, output = checkout.run("gate", "kind-core")
+    assert status == 1
+    assert "\nkind-core FAILED core is incomplete: see " in output
 
 
 def test_the_callers_environment_cannot_make_a_part_pass(checkout: Checkout) -> None:
