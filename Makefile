@@ -155,9 +155,9 @@ go-edits: $(READY)
 
 # ---- Real clusters
 
-# Without .venv, which takes minutes to set up, it first names all that the cluster lacks.
+# If .venv is missing or out of date, which takes minutes to mend, it first names all that the cluster lacks.
 cluster: ## start a real Kubernetes of two nodes with the chart and a model; needs Linux and root
-	@$(if $(wildcard $(READY)),,$(PROJECT_PYTHON) -S -m tests.cluster.programs)
+	@$(MAKE) --no-print-directory --question $(READY) || $(PROJECT_PYTHON) -S -m tests.cluster.programs
 	@$(MAKE) --no-print-directory --silent $(READY)
 	$(BIN)/python -m tests.cluster up
 

@@ -101,7 +101,12 @@ def test_setup_says_why_it_could_not_install(monkeypatch, capsys):
     assert "no space left" in capsys.readouterr().err
 
 
-def test_make_cluster_names_all_that_is_missing_before_it_sets_up_anything(tmp_path):
+@pytest.mark.parametrize("outdated", [False, True])
+def test_make_cluster_names_all_that_is_missing_before_it_sets_up_anything(tmp_path, outdated):
+    if outdated:
+        (tmp_path / "venv").mkdir()
+        (tmp_path / "venv/.ready").touch()
+        os.utime(tmp_path / "venv/.ready", (1, 1))
     for program in "make", "sh", "unshare", "true":
         (tmp_path / program).symlink_to(shutil.which(program))
     # `-S` hides all packages, as a fresh machine has none of ours.
@@ -113,4 +118,4 @@ def test_make_cluster_names_all_that_is_missing_before_it_sets_up_anything(tmp_p
     assert done.returncode == 2
     assert "apt-get install buildah" in done.stderr
     assert "micromamba is not on PATH" in done.stderr
-    assert not (tmp_path / "venv").exists()
+    assert not (tmp_path / "venv/bin").exists()
