@@ -31,7 +31,8 @@ version = 2
   sandbox_image = "{pause}"
   restrict_oom_score_adj = true
 [plugins."io.containerd.grpc.v1.cri".cni]
-  # containerd 2.1 added the second key, and 2.4 removed the first. An unknown key is ignored.
+  # containerd 2.1 added the second key, and 2.4 removed the first. Both may stand here only because
+  # this file has version 2: in a later one, containerd 2.1 refuses them together.
   bin_dir = "{plugins}"
   bin_dirs = ["{plugins}"]
   conf_dir = "{disk}/cni"
