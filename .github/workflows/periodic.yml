@@ -29,6 +29,8 @@ jobs:
         with:
           init-shell: none
       - run: .ci/on-a-runner make periodic HOSTED=1 MINUTES=300
+        # If a piece hangs, this step has to fail before the job is cancelled, or no result is uploaded.
+        timeout-minutes: 335
       # A failure is a result too, and has to reach the gate.
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v7.0.1

@@ -127,6 +127,9 @@ def _periodic(args: argparse.Namespace) -> int:
         fits = time.monotonic() + 60 * (piece.minutes - 1) < ends
         if args.names or (fits and not runner.interrupted and not lacking(piece)):
             found[piece] = _run_piece(runner, piece, commit)
+            if clean_commit() != commit:
+                say("No further piece runs, because files have changed: see `git status`.")
+                break
     if not found:
         raise _Refused(f"no piece that can run here fits into {args.minutes} minutes")
     _print_table(found)

@@ -217,6 +217,13 @@ def test_a_result_is_stored_only_for_the_files_of_a_commit(checkout: Checkout) -
     assert "but not for one commit" in checkout.run("gate", "check")[1]
 
 
+def test_no_piece_runs_once_its_result_could_not_be_stored(checkout: Checkout) -> None:
+    checkout.script("lowest", "touch new-file")
+    status, output = checkout.run("periodic", "lowest", "walk")
+    assert (status, checkout.ran) == (1, ["lowest"])
+    assert "No further piece runs" in output
+
+
 def test_no_result_is_stored_for_a_page_that_is_not_committed(checkout: Checkout) -> None:
     (checkout.folder / "docs").mkdir()
     (checkout.folder / "docs/tutorial.md").touch()
