@@ -1,7 +1,7 @@
 """The tables of all checks: the parts of `make gate`, and the pieces of `make periodic`.
 
-The budgets are for two cores of a Xeon without SHA extensions, the slowest machine that we have
-measured. The gate's are full, so a new part has to displace an old one into the periodic table.
+The budgets are for two cores. Each of the gate's is at least a quarter above its part's time on an
+AMD EPYC. Together they fill its limit, so a new part has to displace one into the periodic table.
 """
 
 from dataclasses import dataclass, replace
@@ -81,14 +81,14 @@ GATE: Final = (
     Part("spec", 8),
     Part("user", 1),
     Part("huggingface", 1, needs=("huggingface.co",)),
-    Part("slow", 20, needs=_MOUNTS),
-    Part("cluster-newest", 6, needs=_MOUNTS),
-    Part("cluster-oldest", 6, needs=_MOUNTS),
-    Part("upgrade-cluster", 8, "cluster-life PYTEST_ARGS='-k previous-release'", _MOUNTS),
-    Part("upgrade-plugins", 4, f"upgrades PYTEST_ARGS='-k {RELEASES[-1]}'", _MOUNTS),
+    Part("slow", 24, needs=_MOUNTS),
+    Part("cluster-newest", 9, needs=_MOUNTS),
+    Part("cluster-oldest", 5, needs=_MOUNTS),
+    Part("upgrade-cluster", 7, "cluster-life PYTEST_ARGS='-k previous-release'", _MOUNTS),
+    Part("upgrade-plugins", 2, f"upgrades PYTEST_ARGS='-k {RELEASES[-1]}'", _MOUNTS),
     Part("conformance", 14, needs=_MOUNTS),
     _benchmark("bench-release", 15, "bench-release", *_LINKS),
-    replace(_on_kind("kind-core", 25, "--level core --report {output}"), level="core"),
+    replace(_on_kind("kind-core", 22, "--level core --report {output}"), level="core"),
 )
 """What every release runs, in this order."""
 
