@@ -10,6 +10,7 @@ import pytest
 
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
 from gpustack_delivery.errors import AttemptError, FailureReason, ResolutionReason, SourceError
+from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.store.checks.inspection import Inspection
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.ledger.waiting_volumes import WaitingVolumes
@@ -40,9 +41,19 @@ def test_a_download_resumes_before_the_cache_is_inspected(
     node: NodeHarness, digest: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The startup check of the cache is slow after a reboot, as it reads every file's metadata."""
-    resumed = threading.Event()
-    run = Inspection.run
-    monkeypatch.setattr(Inspection, "run", lambda *a: resumed.wait(60) and run(*a))
+    inspecting, resumed = threading.Event(), threading.Event()
+    run, list_all = Inspection.run, Informer._list
+
+    def inspect_slowly(*arguments):
+        inspecting.set()
+        return resumed.wait(60) and run(*arguments)
+
+    def list_slowly(informer):
+        inspecting.wait(0.3)  # a real API server answers after the reporter's thread has started
+        list_all(informer)
+
+    monkeypatch.setattr(Inspection, "run", inspect_slowly)
+    monkeypatch.setattr(Informer, "_list", list_slowly)
     node.start(wait=False)
     try:
         eventually(lambda: node.hub.fetching == 1, "the download")
