@@ -12,6 +12,7 @@ from typing import Final
 
 STAMP: Final = "commit.txt"
 """The file that holds the version's suffix in a built package, which has no git checkout."""
+_UNKNOWN: Final = "+unknown"
 
 
 def build_version() -> str:
@@ -23,16 +24,18 @@ def build_version() -> str:
 def commit_suffix(package: Path, release: str) -> str:
     """Return the version suffix for a package's folder: `+gCOMMIT`, `+unknown`, "" if released."""
     if (package / STAMP).exists():
-        return _read(package / STAMP)
+        stamp = _read(package / STAMP)
+        return _UNKNOWN if stamp is None else stamp
     git = package.parent / ".git"
-    if git.is_file():  # a worktree or a submodule
-        git = package.parent / _read(git).removeprefix("gitdir: ")
-    common = git / _read(git / "commondir")
+    pointer = _read(git)  # a file in a worktree or a submodule
+    if pointer:
+        git = package.parent / pointer.removeprefix("gitdir: ")
+    common = git / (_read(git / "commondir") or ".")
     commit = _read(git / "HEAD")
-    if commit.startswith("ref: "):
-        commit = _resolve(common, commit.removeprefix("ref: ")) or commit
-    if not re.fullmatch("[0-9a-f]{40,}", commit):
-        return "+unknown"
+    if commit and commit.startswith("ref: "):
+        commit = _resolve(common, commit.removeprefix("ref: "))
+    if commit is None or not re.fullmatch("[0-9a-f]{40,}", commit):
+        return _UNKNOWN
     if commit == _resolve(common, f"refs/tags/v{release}"):
         return ""
     return f"+g{commit[:7]}"
@@ -47,7 +50,7 @@ def _resolve(git: Path, reference: str) -> str | None:
     if loose:
         return _tagged_commit(git, loose) or loose
     pattern = rf"(?m)^(\w+) {re.escape(reference)}$(?:\n\^(\w+))?"
-    packed = re.search(pattern, _read(git / "packed-refs"))
+    packed = re.search(pattern, _read(git / "packed-refs") or "")
     if packed is None:
         return None
     return packed[2] or packed[1]
@@ -69,8 +72,8 @@ def _tagged_commit(git: Path, object_id: str) -> str | None:
     return tag[1].decode()
 
 
-def _read(file: Path) -> str:
+def _read(file: Path) -> str | None:
     try:
         return file.read_text("utf-8", "replace").strip()
     except OSError:
-        return ""
+        return None

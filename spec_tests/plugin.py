@@ -38,7 +38,7 @@ from spec_tests.strict_lists import expected_failures
 from spec_tests.targets import KINDS, Inapplicable, Missing, Unsupported, preflight
 from spec_tests.targets.cluster import plan
 from spec_tests.targets.cluster.kubectl import PROXY, cluster_fault
-from spec_tests.targets.manifest import ManifestError, ProgramManifest, features_of
+from spec_tests.targets.manifest import ImplementationManifest, ManifestError, features_of
 from spec_tests.targets.manifest import load as load_manifest
 from spec_tests.targets.rights import Rights
 
@@ -132,7 +132,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Results(config), "specification-results")
 
 
-def _manifest(config: pytest.Config) -> ProgramManifest:
+def _manifest(config: pytest.Config) -> ImplementationManifest:
     """Load and check the manifest of `--manifest`, and the programs or cluster under test.
 
     The manifest's list of expected failures becomes the default of `--expected-failures`.

@@ -7,14 +7,14 @@ import pytest
 
 from spec_tests.registry import RuleCatalogue
 from spec_tests.report.run_info import RunInfo
-from spec_tests.targets.manifest import ProgramManifest
+from spec_tests.targets.manifest import ImplementationManifest
 from spec_tests.targets.refusals import Refusals
 from spec_tests.targets.rights import Rights
 
 REGISTRY: Final = pytest.StashKey[RuleCatalogue]()
 RUN_INFO: Final = pytest.StashKey[RunInfo]()
 """The run's metadata for the report, which the `target` fixture sets."""
-MANIFEST: Final = pytest.StashKey[ProgramManifest]()
+MANIFEST: Final = pytest.StashKey[ImplementationManifest]()
 """The implementation's manifest. Only the targets `processes` and `cluster` have one."""
 RIGHTS: Final = pytest.StashKey[Rights]()
 WORKER_RIGHTS: Final = "rights"

@@ -81,7 +81,7 @@ class RemoteHub:
 
     endpoint: str
     token: Token | None
-    ca_pem: str
+    ca_pem: str | None
 
     @classmethod
     def of_environment(cls, environment: Mapping[str, str]) -> Self:

@@ -185,11 +185,11 @@ class ArtifactStatus(Wire):
         return wire
 
     @property
-    def digest(self) -> str:
-        """The resolved manifest digest, or "" if there is none."""
+    def digest(self) -> str | None:
+        """The resolved manifest digest, or None. A claim or an image is resolved without one."""
         if not self.resolved:
-            return ""
-        return self.resolved.manifest_digest
+            return None
+        return self.resolved.manifest_digest or None
 
     @property
     def last_validated_time(self) -> float | None:

@@ -40,23 +40,24 @@ CA_BUNDLE_KEY: Final = "ca.crt"
 MAX_MODELS: Final = 256
 
 
-def ca_bundle_of(config_map: Mapping[str, Any]) -> str:
-    """Return a ConfigMap's `ca.crt`, or "".
+def ca_bundle_of(config_map: Mapping[str, Any]) -> str | None:
+    """Return a ConfigMap's `ca.crt`, or None if it is missing or blank.
 
     A file that is not UTF-8, such as DER or UTF-16, is in `binaryData` and is returned as base64.
     """
     parts = (config_map.get("data") or {}, config_map.get("binaryData") or {})
     for part in parts:
-        if part.get(CA_BUNDLE_KEY):
-            return str(part[CA_BUNDLE_KEY])
-    return ""
+        bundle = str(part.get(CA_BUNDLE_KEY) or "")
+        if bundle.strip():
+            return bundle
+    return None
 
 
 def ca_bundle_problem(name: str, config_map: Mapping[str, Any] | None) -> str | None:
     """Return why the ConfigMap that a Setting names cannot be used as a CA bundle, or None."""
     if config_map is None:
         return f"the CA bundle's ConfigMap {name} does not exist"
-    if not ca_bundle_of(config_map).strip():
+    if ca_bundle_of(config_map) is None:
         return f"the CA bundle's ConfigMap {name} has no {CA_BUNDLE_KEY}"
     return None
 

@@ -140,7 +140,7 @@ def _empty_folders(folder: Path) -> Iterator[str]:
             yield f"{path}/"
 
 
-def _of_bucket(found: UrlSource, ca_pem: str, patterns: Patterns) -> dict[str, str]:
+def _of_bucket(found: UrlSource, ca_pem: str | None, patterns: Patterns) -> dict[str, str]:
     with closing(Http(ca_pem=ca_pem, slow_servers=SlowServers(patient=True))) as http:
         kind = found.source.kind
         client = Buckets(found.access.endpoint(kind), http, kind)

@@ -51,7 +51,7 @@ from gpustack_delivery.host.memory import memory_limit_bytes
 from gpustack_delivery.host.paths import is_dir, is_file, lexists
 from gpustack_delivery.node.source_connections import SourceConnector
 from gpustack_delivery.ports import Clock
-from gpustack_delivery.sources.folder_checks import check_folder, check_target, doubts
+from gpustack_delivery.sources.folder_checks import check_destination, check_folder, doubts
 from gpustack_delivery.sources.folders import read_folder
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.layout import LAYOUT, hex_of
@@ -238,7 +238,7 @@ def _choose_files(
 def _local_manifest(
     folder: Path, request: str, digest: str, args: argparse.Namespace
 ) -> Manifest | None:
-    """Return the manifest with a digest from the target or the `--reuse` folder, or None."""
+    """Return the manifest with a digest from the destination or the `--reuse` folder, or None."""
     exported = read_listing(folder / hex_of(digest), digest) if args.medium else None
     if exported:
         return exported
@@ -396,7 +396,7 @@ def _folder(text: str, *, medium: bool) -> Path:
             )
         if is_dir(folder):
             if not medium:
-                check_target(folder)
+                check_destination(folder)
             return folder
         if text == "-" or text.lower().endswith(ARCHIVE_ENDINGS):
             raise ConfigurationError(f"{text!r} names an archive: pull into a folder, and tar that")
@@ -407,10 +407,10 @@ def _folder(text: str, *, medium: bool) -> Path:
     return folder
 
 
-def _check_reused(reused: Path, target: Path) -> None:
+def _check_reused(reused: Path, destination: Path) -> None:
     with as_host_error(f"{str(reused)!r} cannot be read"):
-        # An earlier run of the same command may have made the target an export.
-        if not (is_dir(reused) and is_dir(target) and reused.samefile(target)):
+        # An earlier run of the same command may have made the destination an export.
+        if not (is_dir(reused) and is_dir(destination) and reused.samefile(destination)):
             check_folder(reused)
 
 

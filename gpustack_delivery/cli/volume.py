@@ -61,7 +61,7 @@ def run(args: argparse.Namespace) -> int:
     if "csi" in volume and (args.by_name or args.pin):
         attributes = {ATTRIBUTE_NAME: args.artifact}
         if args.pin:
-            attributes[ATTRIBUTE_DIGEST] = artifact.status.digest
+            attributes[ATTRIBUTE_DIGEST] = artifact.status.digest or ""
         volume["csi"]["volumeAttributes"] = attributes
     write_data([volume], args.output or "yaml")
     return 0

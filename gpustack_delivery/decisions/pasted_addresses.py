@@ -110,8 +110,10 @@ def read_pasted(text: str) -> PastedAddress | None:
         return None
     address = PastedAddress()
     plain = normalize("NFKC", text).translate(_TYPOGRAPHY).strip(PUNCTUATION)
-    plain = _read_words(address, re.sub(r"\s*/\s*", "/", plain))
-    plain, _, query = plain.partition("#")[0].partition("?")
+    word = _read_words(address, re.sub(r"\s*/\s*", "/", plain))
+    if word is None:
+        return None
+    plain, _, query = word.partition("#")[0].partition("?")
     cached = _CACHE.fullmatch(plain)
     if cached:
         address.repository = cached["name"].replace("--", "/")
@@ -125,8 +127,8 @@ def read_pasted(text: str) -> PastedAddress | None:
     return None
 
 
-def _read_words(address: PastedAddress, text: str) -> str:
-    """Return the word of a command that names the model, and take the revision from its flags."""
+def _read_words(address: PastedAddress, text: str) -> str | None:
+    """Return the word of a command that names the model, or None; note its flag for a revision."""
     flag = _REVISION_FLAG.search(text)
     if flag:
         address.revision = flag[1]
@@ -135,11 +137,11 @@ def _read_words(address: PastedAddress, text: str) -> str:
     if _COMMAND.match(text):
         before = len(list(takewhile(lambda word: "/" not in word, words)))
         if words[before - 1].endswith("-dir"):  # a local folder, as after --local-dir
-            return ""
+            return None
         has_more = len(words) > before + 1 or any(word[0] == "-" for word in words[:before])
-        text = ""
-        if words[before:]:
-            text = words[before].strip(PUNCTUATION)
+        if not words[before:]:
+            return None
+        text = words[before].strip(PUNCTUATION)
     else:
         text, dash, _ = text.partition(" -")
         has_more = bool(dash)

@@ -174,7 +174,7 @@ class Expiry:
     overdue_at: float
 
 
-def expiry_of(chain_pem: str, ca_pem: str = "") -> Expiry:
+def expiry_of(chain_pem: str, ca_pem: str | None = None) -> Expiry:
     """Return the earliest expiry on the path from a chain's first certificate to a trusted one.
 
     Clients ignore the other certificates. Without `ca_pem`, the chain itself is trusted.

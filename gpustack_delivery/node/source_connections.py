@@ -50,7 +50,7 @@ class SourceConnector:
         self._rate_limits = RateLimits(clock)
         self._slow_servers = SlowServers()
 
-    def __call__(self, access: SourceAccess, bundle: str) -> SourceConnection:
+    def __call__(self, access: SourceAccess, bundle: str | None) -> SourceConnection:
         """Return a client that uses the proxy, the `noProxy` list and the CA bundle of a spec.
 
         Rule: NS-DL-11.

@@ -30,7 +30,7 @@ def closed_among(addresses: Sequence[str], requests: OpenRequests) -> list[str]:
 
     A TCP connection would prove too little, because a mesh's proxy accepts one for any port.
     """
-    context = tls_context("", verify=False)  # no request is sent, so anybody may answer
+    context = tls_context(None, verify=False)  # no request is sent, so anybody may answer
 
     def is_closed(address: str) -> bool:
         host, _, port = address.rpartition(":")

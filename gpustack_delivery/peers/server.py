@@ -54,7 +54,7 @@ from gpustack_delivery.store.markers import encode_listing
 from gpustack_delivery.store.trees import Trees
 from gpustack_delivery.waiting import wait_until
 
-_TARGET: Final = re.compile(r"/peer/v1/(trees|partial|nodes)/([^/]*)(?:/files/(.*))?", re.DOTALL)
+_ROUTE: Final = re.compile(r"/peer/v1/(trees|partial|nodes)/([^/]*)(?:/files/(.*))?", re.DOTALL)
 HEADER_SECONDS: Final = 30.0
 DRAIN_SECONDS: Final = 10.0
 _EXTRA_CONNECTIONS: Final = 1024  # for queued and idle requests, and a fleet that asks for rosters
@@ -188,10 +188,10 @@ class PeerServer(Server):
 
         Rules: PS-SRV-01, PS-SRV-03.
         """
-        target = _TARGET.fullmatch(request.path)
-        if target is None or (target[1] == "nodes" and target[3] is not None):
+        route = _ROUTE.fullmatch(request.path)
+        if route is None or (route[1] == "nodes" and route[3] is not None):
             raise HttpError(404, "there is nothing here")
-        kind, name, path = target.groups()
+        kind, name, path = route.groups()
         digest = digest_of(name)
         if digest is None:
             raise HttpError(400, "a tree is named by the 64 hex digits of its digest")

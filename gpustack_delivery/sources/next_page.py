@@ -27,11 +27,11 @@ def next_page(endpoint: str, response: HttpResponse) -> str | None:
     Raises:
         SourceError: the link cannot be read, or leads to another host.
     """
-    target = _next_link(response.headers.get("Link", ""))
-    if not target:
+    destination = _next_link(response.headers.get("Link", ""))
+    if not destination:
         return None
     try:
-        url = urljoin(response.url, target)
+        url = urljoin(response.url, destination)
         own = same_origin(endpoint, url) and urlsplit(endpoint).scheme == urlsplit(url).scheme
         known = urlsplit(url).hostname in _PUBLIC | {urlsplit(endpoint).hostname}
     except ValueError, KeyError:
@@ -48,7 +48,7 @@ def _next_link(header: str) -> str | None:
     links = _LINK.findall(header)
     if header and not links:
         raise unavailable("the hub's link to the next page cannot be read")
-    for target, parameters in links:
+    for destination, parameters in links:
         if any("next" in rel.lower().split() for rel in _NEXT.findall(parameters)):
-            return str(target)
+            return str(destination)
     return None

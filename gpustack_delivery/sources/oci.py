@@ -1,7 +1,7 @@
 """The client for OCI registries, for artifacts whose layers are plain files.
 
 The OCI manifest of such an artifact has the path, size and SHA-256 of every file, and its digest
-serves as the commit. A manifest can name any blob, so an artifact resolves only if its repository
+serves as the commit. It can name any blob, so an artifact resolves only if its repository
 really sends each one. A tenant may run the registry and claim any hash, so file digests are scoped
 to that registry and never match content from elsewhere.
 """
@@ -39,8 +39,8 @@ from gpustack_delivery.sources.api import (
 )
 from gpustack_delivery.sources.oci_login import RegistryLogin
 
-MANIFEST_BYTES: Final = 4 << 20
-"""The largest manifest that we read. The OCI specification asks registries to accept this size."""
+OCI_MANIFEST_BYTES: Final = 4 << 20
+"""The largest OCI manifest that we read, a size that registries should accept."""
 
 _ACCEPT: Final = {
     # This includes the types that `list_tree` refuses, because a registry answers 404 for a type
@@ -85,16 +85,16 @@ class Registries(SourceClient):
 
     def resolve(self, repository: str, revision: str, token: Token | None) -> str:
         """Return the digest of the OCI manifest that a tag or digest names now."""
-        return _digest(self.manifest(repository, revision, token))
+        return _digest(self.oci_manifest(repository, revision, token))
 
     def list_tree(
         self, repository: str, commit: str, token: Token | None, selection: FileSelection
     ) -> tuple[ManifestEntry, ...]:
         """Return a file for each selected layer of the OCI manifest with the digest `commit`."""
-        manifest = decode(self.manifest(repository, commit, token), dict)
-        config = manifest.get("config")
-        layers = manifest.get("layers")
-        if "manifests" in manifest:
+        oci_manifest = decode(self.oci_manifest(repository, commit, token), dict)
+        config = oci_manifest.get("config")
+        layers = oci_manifest.get("layers")
+        if "manifests" in oci_manifest:
             raise invalid(
                 "the reference names an index; name one of its manifests by digest, or use the "
                 "source `image` for a container image"
@@ -136,7 +136,7 @@ class Registries(SourceClient):
 
     def probe(self, repository: str, commit: str, token: Token | None, patterns: Patterns) -> None:
         """Check that the credential can still read the OCI manifest."""
-        self.manifest(repository, commit, token)
+        self.oci_manifest(repository, commit, token)
 
     def read_file(
         self, repository: str, commit: str, entry: ManifestEntry, token: Token | None
@@ -156,9 +156,10 @@ class Registries(SourceClient):
         other = ""
         # The index does not always have an entry's true artifactType, so each is opened.
         for digest in self._referrers(repository, commit, token)[-_MOST_REFERRERS:]:
-            manifest = self._optional(repository, digest, token)  # may be deleted, and still listed
-            blobs += _digests(manifest.get("layers"), _BUNDLE)[:1]
-            if _NOTATION in str(manifest):
+            # A referrer may have been deleted, and still be listed.
+            oci_manifest = self._optional(repository, digest, token)
+            blobs += _digests(oci_manifest.get("layers"), _BUNDLE)[:1]
+            if _NOTATION in str(oci_manifest):
                 other = "Notation"
         for blob in blobs:
             yield get_file(
@@ -182,15 +183,15 @@ class Registries(SourceClient):
         login = RegistryLogin(self._http, registry, path, token)
         return self._logins.setdefault((repository, token), login)
 
-    def manifest(self, repository: str, revision: str, token: Token | None) -> HttpResponse:
+    def oci_manifest(self, repository: str, revision: str, token: Token | None) -> HttpResponse:
         """Request the OCI manifest of a tag or a digest; for a digest, verify the content too."""
         if not REVISION.fullmatch(revision):
             raise invalid("the reference has neither a tag nor a digest")
         url = f"{self._url(repository)}/manifests/{revision}"
         login = self.signer(repository, token)
-        with within_limit("the registry's manifest", MANIFEST_BYTES):
+        with within_limit("the registry's manifest", OCI_MANIFEST_BYTES):
             response = call(
-                self._http, "GET", url, login, headers=_ACCEPT, limit_bytes=MANIFEST_BYTES
+                self._http, "GET", url, login, headers=_ACCEPT, limit_bytes=OCI_MANIFEST_BYTES
             )
         if response.status != 200:
             raise _refusal(response, login)
@@ -203,7 +204,7 @@ class Registries(SourceClient):
     def _optional(self, repository: str, revision: str, token: Token | None) -> dict[str, Any]:
         """Return the decoded OCI manifest of a tag or digest, or {} if there is none."""
         try:
-            return dict(decode(self.manifest(repository, revision, token), dict))
+            return dict(decode(self.oci_manifest(repository, revision, token), dict))
         except SourceError as error:
             if error.reason is not ResolutionReason.REVISION_NOT_FOUND:
                 raise
@@ -213,11 +214,11 @@ class Registries(SourceClient):
         url = f"{self._url(repository)}/referrers/{commit}"
         login = self.signer(repository, token)
         ask = partial(
-            call, self._http, "GET", url, login, headers=_ACCEPT, limit_bytes=MANIFEST_BYTES
+            call, self._http, "GET", url, login, headers=_ACCEPT, limit_bytes=OCI_MANIFEST_BYTES
         )
         response = ask(follow=False)
-        target = response.headers.get("Location")
-        if target and login.may_follow(urljoin(url, target)):
+        destination = response.headers.get("Location")
+        if destination and login.may_follow(urljoin(url, destination)):
             response = ask()
         # Where a registry lacks the referrers API, clients keep the referrers under a tag. GHCR has
         # been seen to answer with a redirect to a web page instead of a 404.

@@ -26,7 +26,7 @@ from gpustack_delivery.sources.clients import new_client
 from gpustack_delivery.worker.token_services import TokenService, token_service
 
 type OpenSourceClient = Callable[
-    [SourceKind, SourceAccess, str], AbstractContextManager[SourceClient]
+    [SourceKind, SourceAccess, str | None], AbstractContextManager[SourceClient]
 ]
 """Opens a source client, given the kind, the access settings and extra CA certificates (PEM)."""
 
@@ -35,7 +35,7 @@ type OpenSourceClient = Callable[
 def open_source_client(
     kind: SourceKind,
     access: SourceAccess,
-    ca_pem: str,
+    ca_pem: str | None,
     rate_limits: RateLimits | None = None,
     slow_servers: SlowServers | None = None,
 ) -> Iterator[SourceClient]:
@@ -50,7 +50,7 @@ def open_source_client(
 
 def _http(
     access: SourceAccess,
-    ca_pem: str,
+    ca_pem: str | None,
     rate_limits: RateLimits | None = None,
     slow_servers: SlowServers | None = None,
 ) -> Http:
@@ -110,9 +110,9 @@ class SourceClients:
         with closing(_http(access, self._ca_bundle(access.ca_bundle_config_map))) as http:
             yield token_service(http, named, request)
 
-    def _ca_bundle(self, name: str) -> str:
+    def _ca_bundle(self, name: str) -> str | None:
         if not name:
-            return ""
+            return None
         config_map = get_or_none(self._kube, CONFIG_MAPS, name, self._namespace)
         problem = ca_bundle_problem(name, config_map)
         if problem:

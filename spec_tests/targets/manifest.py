@@ -106,7 +106,7 @@ class ManifestError(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class ProgramManifest:
+class ImplementationManifest:
     """An implementation, as its author describes it.
 
     Attributes:
@@ -204,7 +204,7 @@ class ProgramManifest:
         }
 
 
-def load(file: Path) -> ProgramManifest:
+def load(file: Path) -> ImplementationManifest:
     """Read a manifest.
 
     Raises:
@@ -224,7 +224,7 @@ def load(file: Path) -> ProgramManifest:
         raise ManifestError(f"{file}: {error}") from error
 
 
-def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
+def _manifest(folder: Path, table: Mapping[str, Any]) -> ImplementationManifest:
     unknown = sorted(table.keys() - _KEYS)
     if unknown:
         raise ManifestError(f"unknown key {unknown[0]!r}: known are {', '.join(sorted(_KEYS))}")
@@ -250,7 +250,7 @@ def _manifest(folder: Path, table: Mapping[str, Any]) -> ProgramManifest:
         raise ManifestError("chart-values must be a table")
     expected = _string(table, "expected-failures", required=False)
     expected_failures = folder / expected if expected else None
-    return ProgramManifest(
+    return ImplementationManifest(
         name=_string(table, "name"),
         version=_string(table, "version"),
         folder=folder,

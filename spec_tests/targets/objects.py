@@ -16,7 +16,7 @@ from emulator.chart import render
 from emulator.chart.values import LOADER
 from emulator.contracts import Json
 from spec_tests import contract
-from spec_tests.targets.manifest import MODEL_MANAGER, ManifestError, ProgramManifest
+from spec_tests.targets.manifest import MODEL_MANAGER, ImplementationManifest, ManifestError
 
 CRDS: Final = "{crds}"
 """The manifest's placeholder for the CRDs that this package ships."""
@@ -30,7 +30,7 @@ _WORKER_KINDS: Final = frozenset(
 
 
 def read(
-    manifest: ProgramManifest,
+    manifest: ImplementationManifest,
     *,
     namespace: str,
     kubernetes: str,
@@ -65,13 +65,13 @@ def read(
     return found
 
 
-def read_for_no_world(manifest: ProgramManifest) -> list[Json]:
+def read_for_no_world(manifest: ImplementationManifest) -> list[Json]:
     """Return a manifest's Kubernetes objects with dummy values, to inspect and not to apply."""
     values = {"ca_bundle": "QQ==", "worker_url": "https://127.0.0.1:1", "namespace": "n"}
     return read(manifest, namespace="n", kubernetes="1.30", values=values)
 
 
-def fixed_ports(manifest: ProgramManifest) -> Mapping[str, int]:
+def fixed_ports(manifest: ImplementationManifest) -> Mapping[str, int]:
     """Return the plugin's ports that the suite cannot choose, as its DaemonSet declares them.
 
     They are `https` and `peer-sync`, unless the manifest passes them to the plugin as placeholders.

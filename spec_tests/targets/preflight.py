@@ -12,7 +12,12 @@ import yaml
 from emulator.chart.errors import ChartError
 from spec_tests import contract
 from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, TEMPORARY, location
-from spec_tests.targets.manifest import MODEL_MANAGER, PLACEHOLDERS, ManifestError, ProgramManifest
+from spec_tests.targets.manifest import (
+    MODEL_MANAGER,
+    PLACEHOLDERS,
+    ImplementationManifest,
+    ManifestError,
+)
 from spec_tests.targets.objects import read_for_no_world
 from spec_tests.targets.preloaded import can_fork
 from spec_tests.targets.programs import search_path
@@ -23,7 +28,7 @@ TRIAL_FAILED: Final = 3
 """The exit status of `trial` when it has printed a message for the manifest's author."""
 
 
-def check(manifest: ProgramManifest) -> None:
+def check(manifest: ImplementationManifest) -> None:
     """Check that the programs exist and the required objects are listed.
 
     Raises:
@@ -55,7 +60,7 @@ def check(manifest: ProgramManifest) -> None:
             )
 
 
-def _check_program(manifest: ProgramManifest, program: str) -> None:
+def _check_program(manifest: ImplementationManifest, program: str) -> None:
     command = manifest.command(program, dict.fromkeys(PLACEHOLDERS[program], "x"))
     word = command[0]
     path = manifest.environment.get("PATH", search_path())
@@ -71,7 +76,7 @@ def _check_program(manifest: ProgramManifest, program: str) -> None:
     )
 
 
-def _check_files(manifest: ProgramManifest) -> None:
+def _check_files(manifest: ImplementationManifest) -> None:
     for source in manifest.sources({}).values():
         if not source.exists():
             raise ManifestError(f"files: there is no file or folder {source}")
@@ -112,7 +117,7 @@ def run_trial(manifest: Path, warn: Callable[[str], None] = lambda _: None) -> s
     return output.strip() or "no world"
 
 
-def _objects(manifest: ProgramManifest) -> list[dict[str, Any]]:
+def _objects(manifest: ImplementationManifest) -> list[dict[str, Any]]:
     """Read the manifest's objects, and check that each is a Kubernetes object.
 
     Raises:

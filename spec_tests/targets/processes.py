@@ -23,7 +23,7 @@ from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, FixedPaths
 from spec_tests.targets.gaps import Gaps
 from spec_tests.targets.go_clock.advancing import GoClock
 from spec_tests.targets.go_clock.applicability import distortion, obstacle
-from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
+from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ImplementationManifest
 from spec_tests.targets.objects import fixed_ports
 from spec_tests.targets.pod_network import PodNetworks
 from spec_tests.targets.preloaded import ForkServer
@@ -56,7 +56,7 @@ class Processes:
 
     def __init__(
         self,
-        manifest: ProgramManifest,
+        manifest: ImplementationManifest,
         real_seconds: float,
         *,
         shared_network: bool = False,

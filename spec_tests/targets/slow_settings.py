@@ -11,7 +11,7 @@ from typing import Any, Final
 from emulator.contracts import Json
 from spec_tests import contract
 from spec_tests.scenario import World
-from spec_tests.targets.manifest import ProgramManifest
+from spec_tests.targets.manifest import ImplementationManifest
 
 _OF_THE_WORKER: Final = frozenset(
     {
@@ -28,7 +28,7 @@ class SlowSettings:
     """Delays a test's next object until the worker has had time to apply a changed Setting."""
 
     def __init__(
-        self, manifest: ProgramManifest, backend: Any, changed_at: float = -math.inf
+        self, manifest: ImplementationManifest, backend: Any, changed_at: float = -math.inf
     ) -> None:
         """Set up the tracking of Setting changes for one test's world.
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from emulator.errors import ApiError
 from spec_tests.scenario import World
-from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest, load
+from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ImplementationManifest, load
 from spec_tests.targets.preflight import TRIAL_FAILED
 from spec_tests.targets.processes import Processes
 from spec_tests.worlds import WorldOptions
@@ -22,7 +22,7 @@ from spec_tests.worlds import WorldOptions
 _MOUNT_TRIES: Final = 20
 
 
-def run(manifest: ProgramManifest) -> tuple[bool, list[str]]:
+def run(manifest: ImplementationManifest) -> tuple[bool, list[str]]:
     """Start the programs, and try to mount a model or, without a plugin, to resolve one.
 
     Return whether tests can begin, and the errors or warnings to print, with likely causes first.

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any
 
 from gpustack_delivery.decisions.artifacts.progress import measure
-from gpustack_delivery.worker.public_api import models, progress, settings_store, targets
+from gpustack_delivery.worker.public_api import models, progress, request_info, settings_store
 from gpustack_delivery.worker.public_api.access import RequestedAccess
 from gpustack_delivery.worker.public_api.progress import ProgressApi
 from tests.mutants.seams import Patch, breaks, replacing, wrapping
@@ -13,12 +13,12 @@ from tests.mutants.seams import Patch, breaks, replacing, wrapping
 @breaks("VW-AUT-01")
 def authorizes_progress_as_the_artifact(patch: Patch) -> None:
 
-    def action(self: targets.RequestTarget) -> Any:
+    def action(self: request_info.RequestInfo) -> Any:
         resource = self.served.resource
         place = {"namespace": self.namespace, "name": self.name}
         return RequestedAccess(self.verb, resource.group, resource.plural, "", **place)
 
-    patch.setattr(targets.RequestTarget, "action", property(action))
+    patch.setattr(request_info.RequestInfo, "action", property(action))
 
 
 @breaks("VW-PRG-01")
@@ -67,14 +67,16 @@ def omits_the_reason_for_empty_progress(patch: Patch) -> None:
 @breaks("NS-OWN-09")
 def lets_node_stores_be_written(patch: Patch) -> None:
     """Deliberate bug: let the public API accept writes to kinds such as NodeModelStore."""
-    plain = targets.PublicResource
+    plain = request_info.PublicResource
 
-    def opened(group: tuple[targets.PublicResource, ...]) -> tuple[targets.PublicResource, ...]:
+    def opened(
+        group: tuple[request_info.PublicResource, ...],
+    ) -> tuple[request_info.PublicResource, ...]:
         verbs = group[0].verbs
         return tuple(plain(one.resource, verbs, one.short_name) for one in group)
 
-    served = {group: opened(kinds) for group, kinds in targets.SERVED.items()}
-    patch.setattr(targets, "SERVED", served)
+    served = {group: opened(kinds) for group, kinds in request_info.SERVED.items()}
+    patch.setattr(request_info, "SERVED", served)
 
 
 @breaks("VW-RES-01")

@@ -55,7 +55,7 @@ def ignores_match_expressions(self: Selector, labels: Any) -> bool:
 @breaks("MP-PLC-02")
 def expands_once(patch: Patch) -> None:
     """Deliberate bug: do not update a prefetch's target nodes when Nodes change."""
-    patch.setattr(targets.Targets, "_node_changed", do_nothing)
+    patch.setattr(targets.TargetNodes, "_node_changed", do_nothing)
 
 
 @breaks("MP-PLC-03")

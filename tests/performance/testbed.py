@@ -26,7 +26,7 @@ from spec_tests.nodes import SpecNode
 from spec_tests.observe import CsiChannel, PublishCall, fetch
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
-from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, ProgramManifest, load
+from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, ImplementationManifest, load
 from spec_tests.targets.processes import Processes
 from spec_tests.waiting import eventually, pause
 from spec_tests.worlds import WorldOptions
@@ -293,7 +293,9 @@ def start_testbed(
         yield Testbed(world)
 
 
-def _in_real_time(manifest: ProgramManifest, inside: Sequence[str]) -> ProgramManifest:
+def _in_real_time(
+    manifest: ImplementationManifest, inside: Sequence[str]
+) -> ImplementationManifest:
     """Return a manifest whose plugin follows the machine's clock, as on a real node.
 
     Args:

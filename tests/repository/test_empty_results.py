@@ -9,35 +9,25 @@ import pytest
 from tests.repository.tree import sources
 
 PIECES_OF_TEXT: Final = {
-    "api_types.node_store.ca_bundle_of",
-    "cli.doctor.certificate._read",
-    "cli.doctor.sources._ca_bundle",
-    "cli.doctor.sources._files",
     "cli.source_urls.sent",
     "decisions.authorization._kubelet_hint",
     "decisions.inventory.describe_source",
     "decisions.pasted_addresses._describe_left_out",
-    "decisions.pasted_addresses._read_words",
     "errors.asked",
     "httpd.reading._origin_form",
     "redaction.quote_server",
-    "sources.hub_environment.read_authorities",
-    "version._read",
     "version.commit_suffix",
-    "worker.source_clients._ca_bundle",
     "worker.public_api.tables._signed_by",
 }
-"""These return a clause, a cell of a table or a file's content, which may have no characters."""
+"""These return a part of a longer text, which may have no characters. No caller tests for that."""
 
 FIELDS: Final = {
     "decisions.artifacts.artifact_conditions.resolved_message",
     "decisions.node.configuration._threshold",
     "decisions.setting_parsers.parse_config_map",
     "decisions.setting_parsers.parse_proxy",
-    "api_types.artifact.digest",
-    "worker.controllers.artifacts._connection",
     "worker.public_api.tables._object_name",
-    "worker.public_api.targets.parameter",
+    "worker.public_api.request_info.parameter",
 }
 """These return the value of a field that a wire format or a stored format leaves empty."""
 

@@ -15,7 +15,7 @@ from emulator.cluster import Cluster
 from emulator.errors import failure
 from spec_tests import contract
 from spec_tests.history import History
-from spec_tests.targets.manifest import ProgramManifest
+from spec_tests.targets.manifest import ImplementationManifest
 from spec_tests.targets.readiness import Readiness
 from spec_tests.targets.refusals import Refusals
 from spec_tests.targets.slow_settings import SlowSettings
@@ -103,7 +103,7 @@ def test_a_setting_is_awaited_before_the_next_artifact(
     backend = SimpleNamespace(cluster=cluster, clock=clock, max_advance_seconds=real_seconds)
     backend.advance = clock.advance
     seeds = {"GPUSTACK_MODEL_ARTIFACT_REVALIDATE_INTERVAL": "24h"}
-    manifest = ProgramManifest("a", "1", Path(), {}, environment=seeds, **said)
+    manifest = ImplementationManifest("a", "1", Path(), {}, environment=seeds, **said)
     slow = SlowSettings(manifest, backend)
     began = clock.monotonic()
     slow.before_change(name, value)

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from gpustack_delivery.version import commit_suffix
+from gpustack_delivery.version import STAMP, commit_suffix
 
 
 @pytest.mark.needs("git")
@@ -30,3 +30,8 @@ def test_the_version_suffix_agrees_with_git_in_every_kind_of_checkout(tmp_path):
     assert suffixes() == {""}
     git("commit", "-q", "--allow-empty", "-m", "second")
     assert suffixes() == {"", "+g" + git("rev-parse", "HEAD")[:7]}
+
+
+def test_a_stamp_that_cannot_be_read_does_not_pass_for_a_release(tmp_path):
+    (tmp_path / STAMP).mkdir()  # even root cannot read a folder as a file
+    assert commit_suffix(tmp_path, "1.2.3") == "+unknown"

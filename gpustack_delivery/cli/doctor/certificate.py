@@ -36,7 +36,7 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
             message, "create it, or correct the chart's value worker.certificateSecret"
         )
     try:
-        expiry = expiry_of(_read(secret, "tls.crt"), _read(secret, "ca.crt"))
+        expiry = expiry_of(_read(secret, "tls.crt") or "", _read(secret, "ca.crt"))
     except (ValueError, x509.InvalidVersion) as error:
         message = f"a certificate in the Secret {name} cannot be read: {error}"
         raise ProblemError(message, "see `Your own certificate` in docs/installing.md") from None
@@ -49,9 +49,9 @@ def check_certificate(kube: Kube, worker: Json, now: float) -> str:
     return f"{what} is valid until {end}"
 
 
-def _read(secret: Json, key: str) -> str:
-    """Return the certificates under one of a Secret's data keys as PEM; "" if it has no content."""
+def _read(secret: Json, key: str) -> str | None:
+    """Return the certificates under one of a Secret's data keys as PEM, or None if it is blank."""
     content = b64decode((secret.get("data") or {}).get(key, ""))
     if not content.strip():
-        return ""
+        return None
     return "".join(read_certificates(content))

@@ -111,7 +111,7 @@ class ClusterObjects:
                 return (command(ask, pod["metadata"]["namespace"], pod["metadata"]["name"]),)
         return ()
 
-    def entry(self, node: str, digest: str) -> ModelEntry | None:
+    def entry(self, node: str, digest: str | None) -> ModelEntry | None:
         """Return what a node last reported about a model."""
         store = self.stores.get(node)
         if store is None:

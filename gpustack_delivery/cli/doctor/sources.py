@@ -104,15 +104,16 @@ def _hub(
         except SourceError as error:
             if error.reason is ResolutionReason.SOURCE_UNAVAILABLE or error.cause is Cause.WEB_PAGE:
                 raise _no_answer(endpoint, via, str(error), error.cause) from None
-        return f"{endpoint} answers {via}{_files(http, client, kind, artifacts)}"
+        files = _files(http, client, kind, artifacts)
+        return f"{endpoint} answers {via}{files or ''}"
 
 
 def _files(
     http: Http, client: SourceClient, kind: SourceKind, artifacts: Sequence[ModelArtifact]
-) -> str:
+) -> str | None:
     """Check the hub's download host by requesting one byte of a public artifact's largest file.
 
-    Returns the text to append to the hub's finding, or "" if no artifact is suitable.
+    Returns the text to append to the hub's finding, or None if no artifact is suitable.
     """
     for artifact in artifacts:
         source = artifact.spec.source
@@ -130,7 +131,7 @@ def _files(
         if largest:
             url = client.file_url(source.repository, resolved.revision, largest)
             return _first_byte(http, url, client.signer(source.repository, None))
-    return ""
+    return None
 
 
 def _first_byte(http: Http, url: str, signer: Signer | None) -> str:
@@ -163,13 +164,13 @@ def _proxy_description(access: SourceAccess, endpoint: str) -> str:
     return "without a proxy"
 
 
-def _ca_bundle(kube: Kube, namespace: str, access: SourceAccess) -> str:
+def _ca_bundle(kube: Kube, namespace: str, access: SourceAccess) -> str | None:
     name = access.ca_bundle_config_map
     if not name:
-        return ""
+        return None
     found = list_all(kube, CONFIG_MAPS, namespace, field_selector=f"metadata.name={name}")
-    bundle = "".join(map(ca_bundle_of, found))
-    if not bundle.strip():
+    bundle = next(map(ca_bundle_of, found), None)
+    if bundle is None:
         raise ProblemError(
             f"the ConfigMap {name}, the CA bundle, has no ca.crt in {namespace}",
             "create it from your file ca.crt",

@@ -13,7 +13,7 @@ from typing import Final
 from gpustack_delivery.api_types.duration import parse_duration
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.wait.display import open_display
-from gpustack_delivery.cli.wait.observing import KINDS, Observation, Poller, Target
+from gpustack_delivery.cli.wait.observing import KINDS, NamedObject, Observation, Poller
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.readiness import Stage
 from gpustack_delivery.errors import ConfigurationError, DeliveryError
@@ -34,7 +34,13 @@ _POLL_SECONDS: Final = 2.0
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     add = parser.add_argument
-    add("targets", nargs="*", type=_target, metavar="KIND/NAME", help="artifact, prefetch or pod")
+    add(
+        "objects",
+        nargs="*",
+        type=_named_object,
+        metavar="KIND/NAME",
+        help="artifact, prefetch or pod",
+    )
     add("-l", "--selector", type=non_empty, metavar="LABELS", help="wait for the Pods that match")
     nodes = "an artifact is ready when N nodes hold it (default: when it is resolved and no node "
     nodes += "is downloading it)"
@@ -45,12 +51,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     """Return 0 once all objects are ready; raise on a timeout, or if one never will be ready."""
-    if not args.targets and not args.selector:
+    if not args.objects and not args.selector:
         raise ConfigurationError("name what to wait for, such as pod/NAME, or give --selector")
     clock = clock or SystemClock()
     deadline = clock.monotonic() + args.timeout
     kube, namespace = open_cluster(args)
-    poller = Poller(kube, namespace, args.targets, args.selector or "", args.nodes)
+    poller = Poller(kube, namespace, args.objects, args.selector or "", args.nodes)
     with closing(kube), open_display(clock) as display:
         while True:
             seen = poller.observe()
@@ -71,7 +77,7 @@ def _describe(seen: Sequence[Observation], stage: Stage) -> str:
     return "; ".join(f"{one.name}: {one.text}" for one in seen if one.stage is stage)
 
 
-def _target(text: str) -> Target:
+def _named_object(text: str) -> NamedObject:
     word, _, name = text.partition("/")
     kind = word.lower().partition(".")[0]  # `kubectl apply -o name` appends the group
     resource = KINDS.get(kind) or KINDS.get(kind.removesuffix("s").removesuffix("e"))
@@ -82,7 +88,7 @@ def _target(text: str) -> Target:
     problem = object_name_problem(name)
     if problem:
         raise argparse.ArgumentTypeError(f"the name {problem}: {text!r}")
-    return Target(resource, name)
+    return NamedObject(resource, name)
 
 
 def _seconds(text: str) -> float:

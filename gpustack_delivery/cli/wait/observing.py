@@ -69,7 +69,7 @@ _PROGRESS_SECONDS: Final = 15.0
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class NamedObject:
     """An artifact, prefetch or Pod that the user asked to wait for."""
 
     resource: Resource
@@ -94,14 +94,14 @@ class Poller:
     """Polls the state of the objects named on the command line, and of a selector's Pods."""
 
     def __init__(
-        self, kube: Kube, namespace: str, targets: Sequence[Target], selector: str, nodes: int
+        self, kube: Kube, namespace: str, objects: Sequence[NamedObject], selector: str, nodes: int
     ) -> None:
         self._kube = kube
         self._namespace = namespace
-        self._targets = dict.fromkeys(targets)
+        self._objects = dict.fromkeys(objects)
         self._selector = selector
         self._nodes = nodes
-        self._existed: set[Target] = set()
+        self._existed: set[NamedObject] = set()
         self._last: list[Observation] = []
         self._others = OtherVolumes(kube)
         # Many Pods name one artifact; it is read once a poll.
@@ -120,7 +120,7 @@ class Poller:
         self._warnings.cache_clear()
         self._others.forget_claims()
         try:
-            self._last = [*map(self._named, self._targets), *self._selected()]
+            self._last = [*map(self._named, self._objects), *self._selected()]
         except KubeError as error:
             passing = isinstance(error, UnreachableError) or error.code == 429 or error.code >= 500
             if not (self._last and passing):
@@ -128,19 +128,19 @@ class Poller:
             return [replace(one, stage=Stage.WAITING, text=str(error)) for one in self._last]
         return self._last
 
-    def _named(self, target: Target) -> Observation:
-        name = str(target)
-        body = get_or_none(self._kube, target.resource, target.name, self._namespace)
-        if body is None and target in self._existed:
+    def _named(self, named: NamedObject) -> Observation:
+        name = str(named)
+        body = get_or_none(self._kube, named.resource, named.name, self._namespace)
+        if body is None and named in self._existed:
             return Observation(name, Stage.FAILED, "it was deleted")
         if body is None:
             return Observation(name, Stage.WAITING, f"not in the namespace {self._namespace} yet")
-        self._existed.add(target)
-        if target.resource == PODS:
+        self._existed.add(named)
+        if named.resource == PODS:
             return self._pod(body)
-        if target.resource == MODEL_ARTIFACTS:
+        if named.resource == MODEL_ARTIFACTS:
             state = of_artifact(ModelArtifact.from_wire(body), self._nodes)
-            return self._measured(name, state, [target.name])
+            return self._measured(name, state, [named.name])
         prefetch = ModelPrefetch.from_wire(body)
         state = of_prefetch(prefetch)
         artifact = prefetch.spec.artifact_name
@@ -243,7 +243,7 @@ class Poller:
         """Return the Pod's last warning Event, or `{}`."""
         uid = pod["metadata"]["uid"]
         # The API server reads all of a namespace's Events for each list, so many Pods share one.
-        alone = not self._selector and len(self._targets) == 1
+        alone = not self._selector and len(self._objects) == 1
         about = f"involvedObject.uid={uid}" if alone else "involvedObject.kind=Pod"
         return last_event(self._warnings(about).get(uid, ()))
 

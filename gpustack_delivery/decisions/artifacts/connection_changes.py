@@ -43,7 +43,11 @@ def proxy_variables(environment: Mapping[str, str]) -> list[str]:
 
 
 def fingerprint(
-    endpoint: str, values: Mapping[str, str], ca_pem: str, variables: Sequence[str], salt: str
+    endpoint: str,
+    values: Mapping[str, str],
+    ca_pem: str | None,
+    variables: Sequence[str],
+    salt: str,
 ) -> str:
     """Return a short hash of each part of a connection that is set, since tenants can read it.
 
@@ -53,7 +57,7 @@ def fingerprint(
         "endpoint": endpoint,
         "proxy": values[settings.HTTPS_PROXY.name],
         "noProxy": values[settings.NO_PROXY.name],
-        "caBundle": values[settings.CA_BUNDLE.name] + ca_pem,
+        "caBundle": values[settings.CA_BUNDLE.name] + (ca_pem or ""),
         "environment": salt + " ".join(one if salt else one.split("@")[-1] for one in variables),
     }
     return " ".join(
@@ -63,7 +67,7 @@ def fingerprint(
     )
 
 
-def describe(old: str, new: str, kind: SourceKind) -> str | None:
+def describe(old: str | None, new: str | None, kind: SourceKind) -> str | None:
     """Name what differs between two fingerprints; None if nothing does, or one is unknown."""
     names = {
         "endpoint": f"the Setting {settings.ENDPOINTS[kind].name}",

@@ -132,7 +132,7 @@ def _pause_once(state: ChainState, facts: ChainFacts, sharing: Sharing) -> Shari
     speed = max(average, (sum(state.sharing.missing) - sum(sharing.missing)) / seconds)
     if not 0 < speed * LONG_SECONDS <= sum(sharing.missing):
         return sharing
-    if facts.last in {"", facts.node}:
+    if facts.last is None or facts.last == facts.node:
         return sharing
     # A node that the root passes over counts too, since a helper may be what slows it down.
     last = facts.see(facts.last)

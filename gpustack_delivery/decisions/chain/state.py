@@ -48,8 +48,8 @@ class Neighbour:
         held_bytes: how many bytes it has.
         has_new_bytes: whether it has bytes that this node lacks and can read now.
         is_root: whether it reads from the origin or from ready nodes, or has finished.
-        source: the node that it follows, or "".
-        downstream: its first downstream peer, or "".
+        source: the node that it follows, or None.
+        downstream: its first downstream peer, or None.
         last: the node at the end of the chain behind that downstream peer.
         has_origin: whether it could read from the origin.
         preparing: whether it has yet to list the files and count the bytes that it has.
@@ -70,9 +70,9 @@ class Neighbour:
     held_bytes: int = 0
     has_new_bytes: bool = False
     is_root: bool = False
-    source: str = ""
-    downstream: str = ""
-    last: str = ""
+    source: str | None = None
+    downstream: str | None = None
+    last: str | None = None
     has_origin: bool = True
     preparing: bool = False
     whole_only: bool = False
@@ -128,7 +128,7 @@ class ChainFacts:
         began_at: when its first period ended.
         share: the share that the node downloads for a root, or None.
         unlisted: whether its own status did not show this download at the latest lookup.
-        last: the node at the end of the chain behind this one, or "".
+        last: the node at the end of the chain behind this one, or None.
         read_ahead_bytes: how many bytes have arrived behind a range that is still missing.
         better_alone: whether it may need many slow streams, which helpers would cost it.
     """
@@ -152,7 +152,7 @@ class ChainFacts:
     began_at: float = 0
     unlisted: bool = False
     share: int | None = None
-    last: str = ""
+    last: str | None = None
     read_ahead_bytes: int = 0
     better_alone: bool = False
 
@@ -170,7 +170,7 @@ class Sources:
         branch: whether the node begins a branch, and so is meant to be a second downstream peer.
     """
 
-    followed: str = ""
+    followed: str | None = None
     ready: tuple[str, ...] = ()
     origin: bool = False
     branch: bool = False
@@ -338,8 +338,8 @@ def nearest_ready(state: ChainState, facts: ChainFacts) -> tuple[str, ...]:
     return ready
 
 
-def visible(state: ChainState, facts: ChainFacts, node: str) -> Neighbour | None:
-    """Return a peer's progress report; None for "", this node, or a skipped or failed peer."""
-    if node in {"", facts.node} or state.passed.has(node, facts.now):
+def visible(state: ChainState, facts: ChainFacts, node: str | None) -> Neighbour | None:
+    """Return a peer's progress report; None for no node, this node, or a skipped or failed peer."""
+    if node is None or node == facts.node or state.passed.has(node, facts.now):
         return None
     return facts.see(node)

@@ -156,7 +156,8 @@ class Restarts:
         if of_secret:
             return of_secret
         store = self.stores.get(node)
-        if is_fallback(status) and store and is_untrusted(store.status, status.digest):
+        digest = status.digest
+        if is_fallback(status) and store and digest and is_untrusted(store.status, digest):
             why = f"{name} has only an expectedDigest, which no longer gives access to the copy"
             return Obstacle.DIGEST_UNTRUSTED, why
         return self._of_delivery(name, status)

@@ -67,39 +67,41 @@ def _add_to_tar(archive: tarfile.TarFile, name: str, size_bytes: int, content: I
 
 
 @contextmanager
-def write_medium(target: str) -> Iterator[AddFile]:
+def write_medium(destination: str) -> Iterator[AddFile]:
     """Open an export for writing.
 
-    The target `-` is standard output, a name that ends in `.tar` is an archive, and any other name
-    is a folder. An archive is written under a temporary name and renamed when it is complete.
+    The destination `-` is standard output, a name that ends in `.tar` is an archive, and any other
+    name is a folder. An archive is written under a temporary name and renamed when it is complete.
 
     Raises:
-        ConfigurationError: the target is a terminal, has the suffix of a compressed archive, or is
-            a file where a folder is needed.
-        OSError: the target cannot be written.
+        ConfigurationError: the destination is a terminal, has the suffix of a compressed archive,
+            or is a file where a folder is needed.
+        OSError: the destination cannot be written.
     """
-    if target == PIPE and sys.stdout.isatty():
+    if destination == PIPE and sys.stdout.isatty():
         raise ConfigurationError(
             "standard output is a terminal, which would corrupt the archive: send it to a file, "
             "and leave out the -t of kubectl exec"
         )
-    if target.lower().endswith(_COMPRESSED):
-        raise ConfigurationError(f"archives are not compressed: name a folder or a .tar: {target}")
-    if target == PIPE:
+    if destination.lower().endswith(_COMPRESSED):
+        raise ConfigurationError(
+            f"archives are not compressed: name a folder or a .tar: {destination}"
+        )
+    if destination == PIPE:
         with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
             yield partial(_add_to_tar, archive)
         sys.stdout.buffer.flush()
-    elif target.lower().endswith(".tar"):
+    elif destination.lower().endswith(".tar"):
         with (
-            _replacing(Path(target), Path(f"{target}.unfinished")) as file,
+            _replacing(Path(destination), Path(f"{destination}.unfinished")) as file,
             tarfile.open(fileobj=file, mode="w|") as archive,
         ):
             yield partial(_add_to_tar, archive)
     else:
         try:
-            Path(target).mkdir(parents=True, exist_ok=True)
+            Path(destination).mkdir(parents=True, exist_ok=True)
         except FileExistsError, NotADirectoryError:
             raise ConfigurationError(
-                f"{target} is not a folder: name one, or NAME.tar for an archive"
+                f"{destination} is not a folder: name one, or NAME.tar for an archive"
             ) from None
-        yield partial(_add_to_folder, Path(target))
+        yield partial(_add_to_folder, Path(destination))

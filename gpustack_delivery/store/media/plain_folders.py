@@ -182,26 +182,26 @@ def _write(path: Path, content: bytes, workers: Workers, *, overwrite: bool) -> 
     workers.disk.sync_directory(path.parent)
 
 
-def _rename(source: Path, target: Path, *, overwrite: bool) -> None:
-    """Move a file; without `overwrite`, raise FileExistsError if the target exists.
+def _rename(source: Path, destination: Path, *, overwrite: bool) -> None:
+    """Move a file; without `overwrite`, raise FileExistsError if the destination exists.
 
     NFS does not support `RENAME_NOREPLACE`, so a hard link is tried next. Some FUSE mounts support
-    neither. On those, both calls still fail if the target exists, so the plain rename can only
+    neither. On those, both calls still fail if the destination exists, so the plain rename can only
     replace a file that appears just after the last of them.
     """
     if overwrite:
-        source.replace(target)
+        source.replace(destination)
         return
     for create in (kernel.rename_no_replace, os.link):
         try:
-            create(source, target)
+            create(source, destination)
         except OSError as error:
             if error.errno not in _UNSUPPORTED:
                 raise
         else:
             source.unlink(missing_ok=True)
             return
-    source.replace(target)
+    source.replace(destination)
 
 
 class _PresentFiles:
@@ -385,26 +385,26 @@ def _move_files(
         set_mode(tree / entry.path, mode)
         try:
             _move(tree / entry.path, folder / entry.path, entry, filler)
-        except FileExistsError:  # the target was created during the download
+        except FileExistsError:  # the destination was created during the download
             if _PresentFiles(folder, Manifest.of([entry]), filler.workers).missing():
                 raise _occupied(folder, entry.path) from None
     for name in parents:
         filler.workers.disk.sync_directory(folder / name)
 
 
-def _move(source: Path, target: Path, entry: ManifestEntry, filler: Filler) -> None:
+def _move(source: Path, destination: Path, entry: ManifestEntry, filler: Filler) -> None:
     try:
-        _rename(source, target, overwrite=filler.overwrite)
+        _rename(source, destination, overwrite=filler.overwrite)
     except OSError as error:
         if error.errno != errno.EXDEV:  # a subfolder is another disk, or a link to one
             raise
-        _copy(source, target, entry, filler)
+        _copy(source, destination, entry, filler)
 
 
-def _copy(source: Path, target: Path, entry: ManifestEntry, filler: Filler) -> None:
+def _copy(source: Path, destination: Path, entry: ManifestEntry, filler: Filler) -> None:
     """Copy a file to another filesystem, verify the copy, and rename it into place."""
     # The name is not random, so that the next run removes what a killed run has left.
-    temporary = target.with_name(f".pull-{_key_of(filler.request)[:16]}.copy")
+    temporary = destination.with_name(f".pull-{_key_of(filler.request)[:16]}.copy")
     try:
         temporary.unlink(missing_ok=True)  # it may be a hard link to the previously copied file
         shutil.copyfile(source, temporary)
@@ -412,9 +412,9 @@ def _copy(source: Path, target: Path, entry: ManifestEntry, filler: Filler) -> N
         judgement = compare(temporary, entry, filler.workers.hashing)
         if not judgement.intact:
             raise HostError(
-                f"the copy of {entry.path!r} in {target.parent} is wrong: {judgement.reason}"
+                f"the copy of {entry.path!r} in {destination.parent} is wrong: {judgement.reason}"
             )
-        _rename(temporary, target, overwrite=filler.overwrite)
+        _rename(temporary, destination, overwrite=filler.overwrite)
     finally:
         temporary.unlink(missing_ok=True)
 

@@ -29,7 +29,7 @@ class Connections(Reconciler):
     def __init__(self, context: ControllerContext, on_change: Callable[[], None]) -> None:
         super().__init__(context, "connections", threads=1, initial_keys=lambda: [_KEY])
         self._on_change = on_change
-        self.ca_bundle = ("", "")
+        self.ca_bundle: tuple[str, str | None] = ("", None)
         """The name and the content of the bundle that was read last."""
         self._variables = proxy_variables(self._settings.environment)
         self._salt = None if "@" in "".join(self._variables) else ""  # None until it is read

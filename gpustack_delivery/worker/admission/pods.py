@@ -171,7 +171,8 @@ class WarmNodes:
             if not object_name_problem(name)
         ]
         artifacts = filter(None, (result() for result in pending))
-        digests = dict.fromkeys(one.status.digest for one in artifacts if one.status.is_resolved)
+        resolved = (one.status.digest for one in artifacts if one.status.is_resolved)
+        digests = dict.fromkeys(filter(None, resolved))
         spec = copy.deepcopy(review.new_spec)
         prefer(spec, review.new.get("metadata") or {}, map(self._hostnames, digests))
         if spec == review.new_spec:

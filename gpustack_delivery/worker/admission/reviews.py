@@ -85,7 +85,7 @@ class Review:
         return dict(self.new.get("spec") or {})
 
     @property
-    def target(self) -> str:
+    def rbac_resource(self) -> str:
         """Return resource and subresource as RBAC writes them."""
         if self.subresource:
             return f"{self.resource}/{self.subresource}"

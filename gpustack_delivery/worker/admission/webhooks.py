@@ -129,29 +129,29 @@ class Webhooks:
         return _review_response(review, self._mutate(route, review, lookups))
 
     def _mutate(self, route: str, review: Review, lookups: LookupGroup) -> Json:
-        target = review.target or "other"
+        resource = review.rbac_resource or "other"
         patch: list[Json] = []
         warnings: list[str] = []
         try:
-            if target == "modelartifacts" and review.old.get("spec") != review.new.get("spec"):
+            if resource == "modelartifacts" and review.old.get("spec") != review.new.get("spec"):
                 patch = default_revision(review.new.get("spec"))
-            elif target == "pods" and route == "claims":
+            elif resource == "pods" and route == "claims":
                 patch, warnings = label_suspect(review, replace_claims(review, lookups))
-            elif target == "pods" and route == "placement":
+            elif resource == "pods" and route == "placement":
                 patch, warnings = label_suspect(review, self._warm_nodes.prefer(review, lookups))
-            elif target == "pods" and self._completes_volumes:
+            elif resource == "pods" and self._completes_volumes:
                 patch = self._complete_volumes(review, lookups)
         except DeniedError as denied:
-            self._observer.reviewed(target, "denied")
+            self._observer.reviewed(resource, "denied")
             return _denied(review, denied.denials)
         except KubeError as error:
-            refusal = self._lookup_failed(target, error)
+            refusal = self._lookup_failed(resource, error)
             # A failed preference must never block a Pod. `failurePolicy: Ignore` does not cover an
             # explicit denial, so the Pod has to be allowed here.
             if route == "placement":
                 return {"allowed": True}
             return refusal
-        self._observer.reviewed(target, "allowed")
+        self._observer.reviewed(resource, "allowed")
         if not patch:
             return {"allowed": True}
         encoded = base64.b64encode(json.dumps(patch).encode()).decode()
@@ -161,33 +161,33 @@ class Webhooks:
         return verdict
 
     def _validate(self, review: Review, lookups: LookupGroup) -> Json:
-        target = review.target or "other"
-        if target == "modelartifacts" and review.operation == "DELETE":
-            self._observer.reviewed(target, "allowed")
+        resource = review.rbac_resource or "other"
+        if resource == "modelartifacts" and review.operation == "DELETE":
+            self._observer.reviewed(resource, "allowed")
             artifact = Metadata.from_wire(review.old)  # a deletecollection has no review.name
             warnings = deletion_warnings(artifact, lookups)
             return {"allowed": True, "warnings": warnings}
-        rule = self._rules.get((target, review.operation))
+        rule = self._rules.get((resource, review.operation))
         if rule is None:
-            self._observer.reviewed(target, "failed")
+            self._observer.reviewed(resource, "failed")
             message = (
-                f"this worker has no rule for {review.operation} of {target}: remove it from the "
+                f"this worker has no rule for {review.operation} of {resource}: remove it from the "
                 "webhook configuration, or run a worker version that has this rule"
             )
             return _refused(400, "BadRequest", message)
         try:
             denials = rule(review, lookups)
         except KubeError as error:
-            return self._lookup_failed(target, error)
+            return self._lookup_failed(resource, error)
         if denials:
-            self._observer.reviewed(target, "denied")
+            self._observer.reviewed(resource, "denied")
             return _denied(review, denials)
-        self._observer.reviewed(target, "allowed")
+        self._observer.reviewed(resource, "allowed")
         return {"allowed": True}
 
-    def _lookup_failed(self, target: str, error: KubeError) -> Json:
-        _log.warning("a review of %s failed: %s %s", target, error, error.detail)
-        self._observer.reviewed(target, "failed")
+    def _lookup_failed(self, resource: str, error: KubeError) -> Json:
+        _log.warning("a review of %s failed: %s %s", resource, error, error.detail)
+        self._observer.reviewed(resource, "failed")
         return _refused(500, "InternalError", f"the worker cannot validate this now: {error}")
 
     def _complete_volumes(self, review: Review, lookups: LookupGroup) -> list[Json]:

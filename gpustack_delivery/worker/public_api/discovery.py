@@ -4,7 +4,12 @@ from typing import Final
 
 from gpustack_delivery.api_types.resources import GROUP, Json
 from gpustack_delivery.decisions.artifacts.progress import KIND
-from gpustack_delivery.worker.public_api.targets import PROGRESS, SERVED, VERSION, PublicResource
+from gpustack_delivery.worker.public_api.request_info import (
+    PROGRESS,
+    SERVED,
+    VERSION,
+    PublicResource,
+)
 
 _CATEGORY: Final = "gpustack"
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json, Resource
 from gpustack_delivery.decisions.artifacts.progress import KIND as PROGRESS_KIND
-from gpustack_delivery.worker.public_api.targets import (
+from gpustack_delivery.worker.public_api.request_info import (
     PROGRESS,
     SERVED,
     SETTINGS,

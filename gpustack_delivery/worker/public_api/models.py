@@ -17,6 +17,11 @@ from gpustack_delivery.api_types.resources import STORED_VERSION, Json
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.net.transport import USER_AGENT
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedReply, ForwardedRequest
+from gpustack_delivery.worker.public_api.request_info import (
+    RequestInfo,
+    ResponseFormat,
+    negotiate_format,
+)
 from gpustack_delivery.worker.public_api.rewriting import (
     APPLY_PATCH,
     delete_options,
@@ -30,11 +35,6 @@ from gpustack_delivery.worker.public_api.tables import (
     TableLayout,
     check_include,
     layouts,
-)
-from gpustack_delivery.worker.public_api.targets import (
-    RequestTarget,
-    ResponseFormat,
-    negotiate_format,
 )
 from gpustack_delivery.worker.public_api.watching import BOOKMARK, PublicWatchBody, UpstreamWatch
 
@@ -57,7 +57,7 @@ class ModelsApi:
         self._clock = clock
 
     def handle(
-        self, target: RequestTarget, request: Request, may_create: Callable[[], bool]
+        self, info: RequestInfo, request: Request, may_create: Callable[[], bool]
     ) -> Response:
         """Forward an authorized request to the stored API version, and convert the response.
 
@@ -66,7 +66,7 @@ class ModelsApi:
         Rule: VW-RES-01.
 
         Args:
-            target: the parsed request; never a subresource.
+            info: the parsed request; never a subresource.
             request: the request.
             may_create: checks the create permission, which applying a new object needs.
 
@@ -77,48 +77,48 @@ class ModelsApi:
         wanted = negotiate_format(request.headers.get("Accept") or "")
         layout = None
         if wanted is ResponseFormat.TABLE:
-            layout = self._layouts.get(target.served.resource.plural)
+            layout = self._layouts.get(info.served.resource.plural)
         upstream_format = wanted
         hidden: tuple[str, ...] = ()
         if layout:
-            check_include(target.parameter("includeObject"))
+            check_include(info.parameter("includeObject"))
             # The table is built here, from whole objects.
             upstream_format = ResponseFormat.OBJECT
             hidden = ("includeObject",)
         headers = {
-            "Accept": _accept(upstream_format, target.verb),
+            "Accept": _accept(upstream_format, info.verb),
             "User-Agent": request.headers.get("User-Agent") or USER_AGENT,
         }
         content_type = request.headers.get("Content-Type") or ""
         body = b""
-        if target.verb in {"create", "update", "patch"}:
-            body = self._body(target, request, content_type, may_create)
+        if info.verb in {"create", "update", "patch"}:
+            body = self._body(info, request, content_type, may_create)
             headers["Content-Type"] = _JSON
-            if target.verb == "patch":
+            if info.verb == "patch":
                 headers["Content-Type"] = content_type
-        elif target.verb == "delete":
+        elif info.verb == "delete":
             body = delete_options(request.body, content_type)
             headers["Content-Type"] = _JSON
-        path = _stored_path(target)
-        if target.verb == "watch":
+        path = _stored_path(info)
+        if info.verb == "watch":
             forwarded = ForwardedRequest(request.method, path, headers)
-            upstream = UpstreamWatch(self._forwarder, self._clock, forwarded, target, hidden)
-            return self._watch(upstream, target, layout)
-        query = target.query_without(*hidden)
+            upstream = UpstreamWatch(self._forwarder, self._clock, forwarded, info, hidden)
+            return self._watch(upstream, info, layout)
+        query = info.query_without(*hidden)
         if query:
             path += f"?{query}"
         forwarded = ForwardedRequest(request.method, path, headers, body)
         reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
-        return self._buffered_response(reply, target, layout)
+        return self._buffered_response(reply, info, layout)
 
     def _body(
         self,
-        target: RequestTarget,
+        info: RequestInfo,
         request: Request,
         content_type: str,
         may_create: Callable[[], bool],
     ) -> bytes:
-        if target.verb != "patch":
+        if info.verb != "patch":
             return msgspec.json.encode(stored_object(request.body, content_type))
         patch = stored_patch(request.body, content_type)
         if media_type(content_type) == APPLY_PATCH and not may_create():
@@ -126,17 +126,17 @@ class ModelsApi:
             if not isinstance(metadata, dict):
                 raise bad_request("metadata must be an object")
             # With a UID an apply can only update, never create.
-            uid = self._stored(target)["metadata"]["uid"]
+            uid = self._stored(info)["metadata"]["uid"]
             patch["metadata"] = metadata | {"uid": metadata.get("uid") or uid}
         return msgspec.json.encode(patch)
 
-    def _stored(self, target: RequestTarget) -> Json:
-        path = _stored_path(target)
+    def _stored(self, info: RequestInfo) -> Json:
+        path = _stored_path(info)
         forwarded = ForwardedRequest("GET", path, {"Accept": _JSON})
         reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
         raw = reply.read()
         if reply.status == 404:
-            message = f'"{target.name}" does not exist, and applying it needs the right to create'
+            message = f'"{info.name}" does not exist, and applying it needs the right to create'
             raise StatusError(403, "Forbidden", message)
         if reply.status >= 300:
             raise unavailable("the object cannot be read now; try again")
@@ -144,7 +144,7 @@ class ModelsApi:
         return body
 
     def _buffered_response(
-        self, reply: ForwardedReply, target: RequestTarget, layout: TableLayout | None
+        self, reply: ForwardedReply, info: RequestInfo, layout: TableLayout | None
     ) -> Response:
         raw = reply.read()
         headers = list(JSON)
@@ -157,24 +157,24 @@ class ModelsApi:
         except msgspec.DecodeError, AttributeError, TypeError, ValueError:
             # Probably a proxy's error page, or a server that is shutting down.
             raise unavailable(f"the API server answered {reply.status} without JSON") from None
-        if layout and reply.status < 300 and target.verb in {"get", "list"}:
-            items = body.get("items") if target.verb == "list" else [body]
+        if layout and reply.status < 300 and info.verb in {"get", "list"}:
+            items = body.get("items") if info.verb == "list" else [body]
             body = layout.table(
                 items or [],
                 body.get("metadata") or {},
-                target.parameter("includeObject"),
+                info.parameter("includeObject"),
                 self._clock.now(),
             )
         return Response(reply.status, headers, msgspec.json.encode(body))
 
     def _watch(
-        self, upstream: UpstreamWatch, target: RequestTarget, layout: TableLayout | None
+        self, upstream: UpstreamWatch, info: RequestInfo, layout: TableLayout | None
     ) -> Response:
         reply = upstream.open()
         if reply.status >= 300:
-            return self._buffered_response(reply, target, None)
-        bookmarks = target.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
-        show = partial(self._format_event, layout, target.parameter("includeObject"))
+            return self._buffered_response(reply, info, None)
+        bookmarks = info.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
+        show = partial(self._format_event, layout, info.parameter("includeObject"))
         events = PublicWatchBody(upstream, reply, show, bookmarks=bookmarks)
         return Response(200, list(JSON), events, live=True)
 
@@ -204,6 +204,6 @@ def _accept(wanted: ResponseFormat, verb: str) -> str:
     return f"{_JSON};as={kind};g=meta.k8s.io;v=v1"
 
 
-def _stored_path(target: RequestTarget) -> str:
-    resource = replace(target.served.resource, version=STORED_VERSION)
-    return resource.path(target.namespace, target.name)
+def _stored_path(info: RequestInfo) -> str:
+    resource = replace(info.served.resource, version=STORED_VERSION)
+    return resource.path(info.namespace, info.name)

@@ -106,12 +106,12 @@ class ProgressApi:
             KubeError: the API server is unreachable.
         """
         artifact = self._artifact(namespace, name)
-        if no_progress_reason(artifact):
+        digest = artifact.status.digest
+        if digest is None or no_progress_reason(artifact):
             return measure(artifact, {}, {}).to_wire(namespace, name, self._clock.now())
         if not self.synced:
             message = "the worker is still reading the nodes' reports; try again in a moment"
             raise StatusError(503, "ServiceUnavailable", message, headers=[("Retry-After", "1")])
-        digest = artifact.status.digest
         entries = self._entries(digest)
         live = self._live(digest, entries)
         return measure(artifact, entries, live).to_wire(namespace, name, self._clock.now())

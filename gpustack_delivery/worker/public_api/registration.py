@@ -11,7 +11,7 @@ from gpustack_delivery.api_types.resources import Resource
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.worker.certificates import bundle_with
-from gpustack_delivery.worker.public_api.targets import SERVED, VERSION
+from gpustack_delivery.worker.public_api.request_info import SERVED, VERSION
 
 API_SERVICES: Final = Resource(
     "apiregistration.k8s.io", "v1", "apiservices", "APIService", namespaced=False
@@ -32,8 +32,8 @@ def inject_ca(kube: Kube, service: str, namespace: str, ca_pem: str) -> None:
         if found is None:
             continue
         spec = found.get("spec") or {}
-        target = spec.get("service") or {}
-        if target.get("name") != service or target.get("namespace") != namespace:
+        backend = spec.get("service") or {}
+        if backend.get("name") != service or backend.get("namespace") != namespace:
             continue
         current = spec.get("caBundle") or ""
         bundle = bundle_with(current, ca_pem)

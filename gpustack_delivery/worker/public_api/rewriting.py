@@ -12,8 +12,8 @@ import msgspec
 import yaml
 
 from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION, Json
+from gpustack_delivery.worker.public_api.request_info import VERSION
 from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
-from gpustack_delivery.worker.public_api.targets import VERSION
 
 PUBLIC: Final = f"{GROUP}/{VERSION}"
 STORED: Final = f"{GROUP}/{STORED_VERSION}"

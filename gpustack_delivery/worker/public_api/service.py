@@ -26,7 +26,7 @@ from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
 from gpustack_delivery.ports import ApiForwarder, Clock, Kube, PluginDownloads
 from gpustack_delivery.worker.certificates import CertificateSource, ServingCertificate
 from gpustack_delivery.worker.options import WorkerOptions
-from gpustack_delivery.worker.public_api import discovery, targets
+from gpustack_delivery.worker.public_api import discovery, request_info
 from gpustack_delivery.worker.public_api.access import AccessReviewer
 from gpustack_delivery.worker.public_api.front_proxy import (
     CONFIG_MAP,
@@ -37,6 +37,7 @@ from gpustack_delivery.worker.public_api.models import ModelsApi
 from gpustack_delivery.worker.public_api.openapi import ROOT, OpenApi
 from gpustack_delivery.worker.public_api.progress import ProgressApi
 from gpustack_delivery.worker.public_api.registration import inject_ca
+from gpustack_delivery.worker.public_api.request_info import PROGRESS
 from gpustack_delivery.worker.public_api.settings_api import SettingsApi
 from gpustack_delivery.worker.public_api.settings_store import SettingsStore
 from gpustack_delivery.worker.public_api.statuses import (
@@ -46,7 +47,6 @@ from gpustack_delivery.worker.public_api.statuses import (
     status_response,
     unavailable,
 )
-from gpustack_delivery.worker.public_api.targets import PROGRESS
 
 # The first segments of the API's paths.
 PATHS: Final = frozenset({"apis", "openapi"})
@@ -212,14 +212,14 @@ class PublicApi:
             return self._openapi.handle(request)
         if not request.path.startswith("/apis/"):
             raise no_such_path()
-        target = targets.parse(request)
-        self._access.authorize(caller, target.action)
-        if target.subresource == PROGRESS:
-            return document(self._progress.progress(target.namespace, target.name))
-        if target.served.resource == targets.SETTINGS:
-            return self._settings.handle(target, request)
-        create = replace(target.action, verb="create")
-        return self._models.handle(target, request, lambda: self._access.allows(caller, create))
+        info = request_info.parse(request)
+        self._access.authorize(caller, info.action)
+        if info.subresource == PROGRESS:
+            return document(self._progress.progress(info.namespace, info.name))
+        if info.served.resource == request_info.SETTINGS:
+            return self._settings.handle(info, request)
+        create = replace(info.action, verb="create")
+        return self._models.handle(info, request, lambda: self._access.allows(caller, create))
 
 
 def _as_status_error(error: KubeError) -> StatusError:

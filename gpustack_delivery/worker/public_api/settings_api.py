@@ -14,7 +14,12 @@ from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.errors import GoneError, KubeError
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.ports import Clock, Kube, Watch
-from gpustack_delivery.worker.public_api import targets
+from gpustack_delivery.worker.public_api import request_info
+from gpustack_delivery.worker.public_api.request_info import (
+    RequestInfo,
+    ResponseFormat,
+    negotiate_format,
+)
 from gpustack_delivery.worker.public_api.settings_edits import read_edit
 from gpustack_delivery.worker.public_api.settings_store import SettingsSecret, SettingsStore
 from gpustack_delivery.worker.public_api.statuses import (
@@ -25,14 +30,9 @@ from gpustack_delivery.worker.public_api.statuses import (
     not_found,
 )
 from gpustack_delivery.worker.public_api.tables import LAYOUTS, check_include
-from gpustack_delivery.worker.public_api.targets import (
-    RequestTarget,
-    ResponseFormat,
-    negotiate_format,
-)
 from gpustack_delivery.worker.public_api.watching import encode_event
 
-_RESOURCE: Final = targets.SETTINGS
+_RESOURCE: Final = request_info.SETTINGS
 _LAYOUT: Final = LAYOUTS[_RESOURCE.plural]
 _META: Final = {"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata"}
 _FIELD_TERM: Final = re.compile(r"metadata\.(name|namespace)(!=|==?)(.*)")
@@ -47,7 +47,7 @@ class SettingsApi:
         self._clock = clock
         self._store = store
 
-    def handle(self, target: RequestTarget, request: Request) -> Response:
+    def handle(self, info: RequestInfo, request: Request) -> Response:
         """Handle an authorized request.
 
         Raises:
@@ -56,24 +56,24 @@ class SettingsApi:
         """
         wanted = negotiate_format(request.headers.get("Accept") or "")
         if wanted is ResponseFormat.TABLE:
-            check_include(target.parameter("includeObject"))
-        if target.name and target.namespace != self._store.namespace:
-            raise not_found(_RESOURCE.group, _RESOURCE.plural, target.name)
-        match target.verb:
+            check_include(info.parameter("includeObject"))
+        if info.name and info.namespace != self._store.namespace:
+            raise not_found(_RESOURCE.group, _RESOURCE.plural, info.name)
+        match info.verb:
             case "get":
-                return document(self._format_one(target, self._get(target.name), wanted))
+                return document(self._format_one(info, self._get(info.name), wanted))
             case "list":
                 current = self._store.read()
-                selected = self._selected(target, current)
+                selected = self._selected(info, current)
                 metadata = {"resourceVersion": current.version}
-                return document(self._format_list(target, selected, metadata, wanted))
+                return document(self._format_list(info, selected, metadata, wanted))
             case "watch":
-                return self._watch(target, wanted)
-        edit, warnings = read_edit(target, request)
+                return self._watch(info, wanted)
+        edit, warnings = read_edit(info, request)
         if edit:
             setting = self._store.edit(edit)
         else:
-            setting = self._get(target.name)
+            setting = self._get(info.name)
         message = setting["status"].get("message")
         if message:
             warnings.append(message)
@@ -86,14 +86,14 @@ class SettingsApi:
             raise not_found(_RESOURCE.group, _RESOURCE.plural, name)
         return found
 
-    def _selected(self, target: RequestTarget, current: SettingsSecret) -> list[Json]:
+    def _selected(self, info: RequestInfo, current: SettingsSecret) -> list[Json]:
         """Return the Settings that a list or watch selects."""
-        if target.parameter("labelSelector"):
+        if info.parameter("labelSelector"):
             raise bad_request("settings have no labels: name one instead")
         objects = list(self._store.objects(current).values())
-        if target.namespace not in {"", self._store.namespace}:
+        if info.namespace not in {"", self._store.namespace}:
             return []
-        for term in filter(None, target.parameter("fieldSelector").split(",")):
+        for term in filter(None, info.parameter("fieldSelector").split(",")):
             match = _FIELD_TERM.fullmatch(term)
             if not match:
                 raise bad_request("settings are selected by metadata.name and metadata.namespace")
@@ -104,20 +104,20 @@ class SettingsApi:
                 objects = [one for one in objects if one["metadata"][field] == value]
         return objects
 
-    def _format_one(self, target: RequestTarget, setting: Json, wanted: ResponseFormat) -> Json:
+    def _format_one(self, info: RequestInfo, setting: Json, wanted: ResponseFormat) -> Json:
         if wanted is ResponseFormat.TABLE:
-            return self._table(target, [setting], setting["metadata"])
+            return self._table(info, [setting], setting["metadata"])
         if wanted is ResponseFormat.METADATA:
             return _META | {"metadata": setting["metadata"]}
         return setting
 
     def _format_list(
-        self, target: RequestTarget, settings: list[Json], metadata: Json, wanted: ResponseFormat
+        self, info: RequestInfo, settings: list[Json], metadata: Json, wanted: ResponseFormat
     ) -> Json:
         if wanted is ResponseFormat.TABLE:
-            return self._table(target, settings, metadata)
+            return self._table(info, settings, metadata)
         if wanted is ResponseFormat.METADATA:
-            items = [self._format_one(target, one, wanted) for one in settings]
+            items = [self._format_one(info, one, wanted) for one in settings]
             return _META | {"kind": f"{_META['kind']}List", "metadata": metadata, "items": items}
         return {
             "apiVersion": _RESOURCE.api_version,
@@ -126,23 +126,23 @@ class SettingsApi:
             "items": settings,
         }
 
-    def _table(self, target: RequestTarget, objects: list[Json], metadata: Json) -> Json:
-        include = target.parameter("includeObject")
+    def _table(self, info: RequestInfo, objects: list[Json], metadata: Json) -> Json:
+        include = info.parameter("includeObject")
         return _LAYOUT.table(objects, metadata, include, self._clock.now())
 
-    def _watch(self, target: RequestTarget, wanted: ResponseFormat) -> Response:
-        if target.parameter("sendInitialEvents"):
+    def _watch(self, info: RequestInfo, wanted: ResponseFormat) -> Response:
+        if info.parameter("sendInitialEvents"):
             message = "sendInitialEvents: Forbidden: settings are listed first and then watched"
             raise StatusError(422, "Invalid", message)
         current = self._store.read()
-        known = self._selected(target, current)  # rejects a bad selector before streaming starts
-        selection = replace(self._store.selection, timeout_seconds=target.timeout_seconds)
+        known = self._selected(info, current)  # rejects a bad selector before streaming starts
+        selection = replace(self._store.selection, timeout_seconds=info.timeout_seconds)
         watch = self._kube.watch(selection, current.version)
 
         def line(kind: str, setting: Json) -> bytes:
-            return encode_event(kind, self._format_one(target, setting, wanted))
+            return encode_event(kind, self._format_one(info, setting, wanted))
 
-        since = target.parameter("resourceVersion")
+        since = info.parameter("resourceVersion")
         first = []
         if since in {"", "0"}:
             first = [line("ADDED", one) for one in known]
@@ -152,7 +152,7 @@ class SettingsApi:
         def lines() -> Iterator[bytes]:
             yield from first
             try:
-                yield from (line("MODIFIED", one) for one in self._changed(target, watch, known))
+                yield from (line("MODIFIED", one) for one in self._changed(info, watch, known))
             except GoneError:
                 yield encode_event("ERROR", _EXPIRED)
             except KubeError:
@@ -160,14 +160,14 @@ class SettingsApi:
 
         return Response(200, list(JSON), _WatchBody(lines(), watch.close), live=True)
 
-    def _changed(self, target: RequestTarget, watch: Watch, known: list[Json]) -> Iterator[Json]:
+    def _changed(self, info: RequestInfo, watch: Watch, known: list[Json]) -> Iterator[Json]:
         """Yield each selected Setting that changes while its Secret is watched."""
         for change in watch:
             if change.type == "BOOKMARK":
                 continue
             secret = None if change.type == "DELETED" else change.object
             version = change.object["metadata"]["resourceVersion"]
-            found = self._selected(target, self._store.state(secret, version))
+            found = self._selected(info, self._store.state(secret, version))
             for old, new in zip(known, found, strict=True):
                 if (old["spec"], old["status"]) != (new["spec"], new["status"]):
                     yield new

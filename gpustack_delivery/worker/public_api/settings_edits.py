@@ -10,13 +10,13 @@ import msgspec
 
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.httpd import Request
-from gpustack_delivery.worker.public_api import targets
+from gpustack_delivery.worker.public_api import request_info
+from gpustack_delivery.worker.public_api.request_info import RequestInfo
 from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, decode_body, media_type
 from gpustack_delivery.worker.public_api.settings_store import Edit
 from gpustack_delivery.worker.public_api.statuses import StatusError, bad_request
-from gpustack_delivery.worker.public_api.targets import RequestTarget
 
-_RESOURCE: Final = targets.SETTINGS
+_RESOURCE: Final = request_info.SETTINGS
 _PATCHES: Final = (
     "application/merge-patch+json",
     "application/strategic-merge-patch+json",
@@ -26,7 +26,7 @@ _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 _FIELDS: Final = frozenset({"apiVersion", "kind", "metadata", "spec", "status"})
 
 
-def read_edit(target: RequestTarget, request: Request) -> tuple[Edit | None, list[str]]:
+def read_edit(info: RequestInfo, request: Request) -> tuple[Edit | None, list[str]]:
     """Parse an update or a patch; return the edit, if it has one, and warnings for the client.
 
     Raises:
@@ -34,8 +34,8 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit | None, lis
             strict validation.
     """
     media = media_type(request.headers.get("Content-Type") or "")
-    accepted = _PATCHES if target.verb == "patch" else ("application/json",)
-    if media not in accepted and (media or target.verb == "patch"):
+    accepted = _PATCHES if info.verb == "patch" else ("application/json",)
+    if media not in accepted and (media or info.verb == "patch"):
         message = f"accepted media types for this edit: {', '.join(accepted)}"
         raise StatusError(415, "UnsupportedMediaType", message)
     body = decode_body(request.body)
@@ -46,13 +46,13 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit | None, lis
         if "spec.value" in str(error):  # msgspec names the field only in its message
             message += "; write every value in quotes, as text"
         raise bad_request(message) from None
-    warnings = _unknown(body, target)
+    warnings = _unknown(body, info)
     version = wanted.apiVersion
     name = wanted.metadata.name
-    if version not in {"", _RESOURCE.api_version} or name not in {"", target.name}:
-        message = f"the edit must be of {_RESOURCE.api_version} and of the Setting {target.name}"
+    if version not in {"", _RESOURCE.api_version} or name not in {"", info.name}:
+        message = f"the edit must be of {_RESOURCE.api_version} and of the Setting {info.name}"
         raise bad_request(message)
-    if target.verb == "patch" and wanted.spec.value is msgspec.UNSET:
+    if info.verb == "patch" and wanted.spec.value is msgspec.UNSET:
         if _LAST_APPLIED in (wanted.metadata.annotations or {}) and not warnings:
             return None, []  # a client-side apply of the stored value
         message = "a patch of a Setting must have spec.value: a text, or null for the default"
@@ -60,11 +60,11 @@ def read_edit(target: RequestTarget, request: Request) -> tuple[Edit | None, lis
     value = wanted.spec.value
     if value is msgspec.UNSET:
         value = None
-    dry_run = bool(target.parameter("dryRun"))
-    return Edit(target.name, value, wanted.metadata.resourceVersion, dry_run), warnings
+    dry_run = bool(info.parameter("dryRun"))
+    return Edit(info.name, value, wanted.metadata.resourceVersion, dry_run), warnings
 
 
-def _unknown(body: Json, target: RequestTarget) -> list[str]:
+def _unknown(body: Json, info: RequestInfo) -> list[str]:
     """Return a warning for each unknown field.
 
     Raises:
@@ -73,7 +73,7 @@ def _unknown(body: Json, target: RequestTarget) -> list[str]:
     unknown = [name for name in body if name not in _FIELDS]
     unknown += [f"spec.{name}" for name in body.get("spec") or () if name != "value"]
     found = [f'unknown field "{name}"' for name in unknown]
-    mode = target.parameter("fieldValidation")
+    mode = info.parameter("fieldValidation")
     if found and mode == "Strict":
         raise bad_request(f"strict decoding error: {', '.join(found)}")
     if mode == "Ignore":

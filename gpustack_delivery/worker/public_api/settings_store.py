@@ -43,11 +43,11 @@ from gpustack_delivery.errors import AlreadyExistsError, ConflictError, KubeErro
 from gpustack_delivery.kube.objects import get_or_none, list_pages
 from gpustack_delivery.ports import Kube, ListSelection
 from gpustack_delivery.worker.idle_settings import idle_settings
-from gpustack_delivery.worker.public_api import targets
+from gpustack_delivery.worker.public_api import request_info
 from gpustack_delivery.worker.public_api.statuses import StatusError, not_found
 from gpustack_delivery.worker.settings import ca_problem, missing_namespaces, read_kept
 
-_RESOURCE: Final = targets.SETTINGS
+_RESOURCE: Final = request_info.SETTINGS
 _ATTEMPTS: Final = 5
 
 

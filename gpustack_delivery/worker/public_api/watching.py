@@ -14,8 +14,8 @@ import msgspec
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.errors import KubeError, ReadTimeoutError, UnreachableError
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedReply, ForwardedRequest
+from gpustack_delivery.worker.public_api.request_info import RequestInfo
 from gpustack_delivery.worker.public_api.rewriting import published
-from gpustack_delivery.worker.public_api.targets import RequestTarget
 
 BOOKMARK: Final = "BOOKMARK"
 # Upstream watches always request bookmarks, which come about once a minute.
@@ -32,7 +32,7 @@ class UpstreamWatch:
 
     Args:
         forwarded: the first request, without a query.
-        target: the client's parsed request.
+        info: the client's parsed request.
         hidden: parameters that the stored version does not get.
     """
 
@@ -41,19 +41,19 @@ class UpstreamWatch:
         forwarder: ApiForwarder,
         clock: Clock,
         forwarded: ForwardedRequest,
-        target: RequestTarget,
+        info: RequestInfo,
         hidden: tuple[str, ...],
     ) -> None:
         self._forwarder = forwarder
         self._clock = clock
         self._forwarded = forwarded
-        self._target = target
+        self._info = info
         self._hidden = ("allowWatchBookmarks", *hidden)
-        self._until = clock.monotonic() + (target.timeout_seconds or _DEFAULT_TIMEOUT_SECONDS)
+        self._until = clock.monotonic() + (info.timeout_seconds or _DEFAULT_TIMEOUT_SECONDS)
 
     def open(self) -> ForwardedReply:
         """Send the client's watch request. Raises KubeError if there is no response."""
-        return self._request(self._target.query_without(*self._hidden))
+        return self._request(self._info.query_without(*self._hidden))
 
     def reopen(self, version: str) -> ForwardedReply | None:
         """Resume the watch after resourceVersion `version`; return None once it has timed out.
@@ -71,7 +71,7 @@ class UpstreamWatch:
         if version:
             hidden += _START_PARAMETERS
             added += f"&resourceVersion={version}"
-        reply = self._request(f"{self._target.query_without(*hidden)}&{added}")
+        reply = self._request(f"{self._info.query_without(*hidden)}&{added}")
         if reply.status >= 300:
             reply.close()
             raise UnreachableError(f"the API server answers {reply.status}", code=reply.status)

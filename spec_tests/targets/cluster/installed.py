@@ -18,7 +18,7 @@ from emulator.errors import ApiError
 from spec_tests import contract
 from spec_tests.targets import ProgramExited, Unsupported
 from spec_tests.targets.cluster.kubernetes_api import MARK, KubernetesClient
-from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ProgramManifest
+from spec_tests.targets.manifest import MODEL_MANAGER, WORKER, ImplementationManifest
 from spec_tests.waiting import WaitTimeout, eventually
 
 _SPACE: Final = contract.OPERATOR_NAMESPACE
@@ -77,7 +77,7 @@ class Installed:
     They are found by the ServiceAccounts that the manifest names.
     """
 
-    def __init__(self, client: KubernetesClient, manifest: ProgramManifest) -> None:
+    def __init__(self, client: KubernetesClient, manifest: ImplementationManifest) -> None:
         self._client = client
         self._accounts = manifest.accounts
         self._cache_host_path = manifest.cache_host_path

@@ -37,7 +37,7 @@ from spec_tests.targets.cluster.overlapping import OverlappingWorld
 from spec_tests.targets.cluster.plan import PLUGIN, SLOTS, WAITS, Lane, Planned
 from spec_tests.targets.cluster.plugin_world import PluginBackend, PluginWorld, Site
 from spec_tests.targets.cluster.world import NO_PEER_PORT, ClusterWorld
-from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ProgramManifest
+from spec_tests.targets.manifest import CLOCK, MODEL_MANAGER, WORKER, ImplementationManifest
 from spec_tests.targets.real_time import RealTime
 from spec_tests.targets.slow_settings import SlowSettings
 from spec_tests.waiting import eventually, pause
@@ -54,7 +54,11 @@ class RealCluster:
     kind = "cluster"
 
     def __init__(
-        self, manifest: ProgramManifest, real_seconds: float, hub_address: str, part: str = ""
+        self,
+        manifest: ImplementationManifest,
+        real_seconds: float,
+        hub_address: str,
+        part: str = "",
     ) -> None:
         """Connect to the cluster.
 

@@ -12,7 +12,7 @@ from typing import Final
 from emulator.clock import SystemClock
 from spec_tests.targets.go_clock.elf import is_go_binary
 from spec_tests.targets.go_clock.launcher import LaunchError, SharedOffset, launch
-from spec_tests.targets.manifest import PLACEHOLDERS, ProgramManifest
+from spec_tests.targets.manifest import PLACEHOLDERS, ImplementationManifest
 from spec_tests.targets.programs import find_executable
 
 _FILE_TIMES: Final = "a program may go by the times of files, which the kernel sets"
@@ -28,7 +28,7 @@ _PROBE_SECONDS: Final = 1_000_000
 _PROBE: Final = "import time; print(time.time())"
 
 
-def obstacle(manifest: ProgramManifest) -> str:
+def obstacle(manifest: ImplementationManifest) -> str:
     """Return why a manifest's `clock = "go"` has no effect on this machine; "" if it has."""
     if not manifest.clock:
         return ""
@@ -46,7 +46,7 @@ def distortion(rules: Collection[str]) -> str:
     return f"{rule} is tested in real time, because {REAL_TIME_RULES[rule]}"
 
 
-def _of_programs(manifest: ProgramManifest) -> str:
+def _of_programs(manifest: ImplementationManifest) -> str:
     for program, (word, *_) in manifest.commands.items():
         command = manifest.command(program, dict.fromkeys(PLACEHOLDERS[program], "x"))
         if not is_go_binary(find_executable(command[0], manifest.environment)):

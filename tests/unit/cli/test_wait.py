@@ -14,7 +14,7 @@ from gpustack_delivery.api_types.resources import DRIVER_NAME, EVENTS, MODEL_ART
 from gpustack_delivery.cli import wait
 from gpustack_delivery.cli.commands import load
 from gpustack_delivery.cli.wait.display import open_display
-from gpustack_delivery.cli.wait.observing import Observation, Poller, Target
+from gpustack_delivery.cli.wait.observing import NamedObject, Observation, Poller
 from gpustack_delivery.decisions.readiness import Stage
 from gpustack_delivery.errors import ForbiddenError
 from tests.unit.cli.team import add_pod, add_prefetch, tenant
@@ -168,7 +168,7 @@ def text_after_refusal(kube: EmulatedKube, refusal: str, at: str = "11:59:00") -
         "message": f"rpc error: code = PermissionDenied desc = {refusal}",
     }
     kube.put(EVENTS, event)
-    (seen,) = Poller(kube, "team-a", [Target(PODS, "tiny")], "", 0).observe()
+    (seen,) = Poller(kube, "team-a", [NamedObject(PODS, "tiny")], "", 0).observe()
     return seen.text
 
 

@@ -94,6 +94,6 @@ def _mounted_digest(objects: ClusterObjects, pod: Json, volume: VolumeAttributes
     return artifact.status.digest
 
 
-def _is_intact(objects: ClusterObjects, node: str, digest: str) -> bool:
+def _is_intact(objects: ClusterObjects, node: str, digest: str | None) -> bool:
     entry = objects.entry(node, digest)
     return entry is not None and entry.state is ModelState.READY

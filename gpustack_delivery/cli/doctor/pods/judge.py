@@ -248,8 +248,7 @@ class Judge:
         return self._of_download(node, artifact.status)
 
     def _of_download(self, node: str, status: ArtifactStatus) -> Diagnosis | None:
-        digest = status.digest
-        entry = self._objects.entry(node, digest)
+        entry = self._objects.entry(node, status.digest)
         if entry and entry.state is ModelState.FAILED:
             why = f"the download failed, {entry.reason}: {entry.message}"
             ours = entry.reason != FailureReason.ACCESS_DENIED
@@ -259,7 +258,7 @@ class Judge:
             if remedy:
                 return Diagnosis(CANNOT_START, why, remedy, ours)
             return Diagnosis(CANNOT_START, why, _ASK_THE_NODE, ours, Step.ASK_NODE)
-        if entry and is_stalled(self._objects.stores[node].status, digest):
+        if entry and is_stalled(self._objects.stores[node].status, entry.digest):
             why = "the download has made no progress for five minutes"
             return Diagnosis(CANNOT_START, why, _ASK_THE_NODE, ours=True, step=Step.ASK_NODE)
         return None

@@ -338,9 +338,9 @@ class Fleet(Network):
         if source.downstream is wanted:
             source.followed_at = self.now
 
-    def _chain_of(self, node: Node) -> tuple[str, str]:
+    def _chain_of(self, node: Node) -> tuple[str | None, str | None]:
         if node.downstream is None or self.now > node.followed_at + 1:
-            return "", ""
+            return None, None
         return node.downstream.node, node.downstream.last
 
     def _facts(self, node: Node) -> ChainFacts:

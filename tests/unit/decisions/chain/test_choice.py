@@ -372,7 +372,7 @@ def test_a_share_that_begins_during_a_speed_probe_is_not_the_probes_gain(share, 
     assert list(state.passed) == passed
 
 
-@pytest.mark.parametrize(("its_source", "stays"), [("own", True), ("", False)])
+@pytest.mark.parametrize(("its_source", "stays"), [("own", True), (None, False)])
 def test_a_former_helper_that_is_ahead_does_not_displace_its_root(its_source, stays):
     """The node at the origin does not switch to a peer with more bytes that is downstream of it.
 

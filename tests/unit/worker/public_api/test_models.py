@@ -6,9 +6,9 @@ import pytest
 
 from gpustack_delivery.httpd import Headers, Request
 from gpustack_delivery.worker.public_api.models import ModelsApi
+from gpustack_delivery.worker.public_api.request_info import parse
 from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, PUBLIC
 from gpustack_delivery.worker.public_api.statuses import StatusError
-from gpustack_delivery.worker.public_api.targets import parse
 from tests.unit.fakes import ManualClock
 from tests.unit.worker.public_api.fake_forwarder import FakeForwarder, Reply
 

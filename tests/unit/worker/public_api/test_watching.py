@@ -10,7 +10,7 @@ from gpustack_delivery.errors import KubeError, ReadTimeoutError, UnreachableErr
 from gpustack_delivery.httpd import Headers, Request
 from gpustack_delivery.ports import ForwardedRequest
 from gpustack_delivery.worker.public_api.models import ModelsApi
-from gpustack_delivery.worker.public_api.targets import parse
+from gpustack_delivery.worker.public_api.request_info import parse
 from gpustack_delivery.worker.public_api.watching import PublicWatchBody
 from tests.unit.fakes import ManualClock
 from tests.unit.worker.public_api.fake_forwarder import Reply

@@ -71,7 +71,7 @@ class ResponseFormat(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class RequestTarget:
+class RequestInfo:
     """A request's resource, verb and query."""
 
     served: PublicResource
@@ -118,7 +118,7 @@ class RequestTarget:
         return urlencode(kept)
 
 
-def parse(request: Request) -> RequestTarget:
+def parse(request: Request) -> RequestInfo:
     """Parse a request's path, method and query.
 
     Only the resources and verbs in `SERVED` are accepted. The only subresource is an artifact's
@@ -153,7 +153,7 @@ def parse(request: Request) -> RequestTarget:
     if verb not in allowed:
         raise wrong_method(_methods(allowed, named=bool(name)))
     kept = tuple((key, value) for key, value in query if key not in {"watch", "pretty"})
-    return RequestTarget(served, verb, namespace, name, subresource, kept)
+    return RequestInfo(served, verb, namespace, name, subresource, kept)
 
 
 def negotiate_format(accept: str) -> ResponseFormat:

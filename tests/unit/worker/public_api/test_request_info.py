@@ -3,8 +3,8 @@
 import pytest
 
 from gpustack_delivery.httpd import Headers, Request
+from gpustack_delivery.worker.public_api.request_info import ResponseFormat, negotiate_format, parse
 from gpustack_delivery.worker.public_api.statuses import StatusError
-from gpustack_delivery.worker.public_api.targets import ResponseFormat, negotiate_format, parse
 
 ROOT = "/apis/worker.gpustack.ai/v1"
 ARTIFACTS = f"{ROOT}/namespaces/team-a/modelartifacts"
