@@ -301,11 +301,11 @@ class _Tables:
         commit = _commit(model)
         if commit:
             short_commit = commit.removeprefix("sha256:")[:7]
-            if revision in {"", commit}:
+            if revision in {None, commit}:
                 revision = short_commit
             else:
                 revision = f"{revision}@{short_commit}"
-        if revision.startswith("sha256:"):
+        if revision and revision.startswith("sha256:"):
             revision = revision[:19]
         row = {"MODEL": source or model.digest[:19] or _NONE, "REVISION": revision or _NONE}
         if self.wide:
@@ -374,7 +374,7 @@ def _commit(model: ListedModel) -> str | None:
 
 def _identity_data(model: ListedModel) -> Json:
     source, revision = describe_source(model.artifact)
-    found = {"model": source, "revision": revision, "commit": _commit(model) or ""}
+    found = {"model": source or "", "revision": revision or "", "commit": _commit(model) or ""}
     return found | {"digest": model.digest, "sizeBytes": model.size_bytes}
 
 

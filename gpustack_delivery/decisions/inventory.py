@@ -251,21 +251,21 @@ def by_node(models: Iterable[ListedModel]) -> list[ListedCopy]:
     return sorted(found.values(), key=lambda row: (row.node, -row.named_by[0].size_bytes))
 
 
-def describe_source(artifact: ModelArtifact | None) -> tuple[str, str]:
+def describe_source(artifact: ModelArtifact | None) -> tuple[str | None, str | None]:
     """Return an artifact's repository, claim or image for display, and its requested revision."""
     if artifact is None:
-        return "", ""
+        return None, None
     match artifact.spec.source:
         case RemoteSource(kind=kind, repository=repository, revision=revision):
             if kind.is_model_hub:
-                return repository, revision
-            return f"{kind}:{repository}", revision
+                return repository, revision or None
+            return f"{kind}:{repository}", revision or None
         case ClaimSource(claim_name=claim, path=path):
-            return f"claim:{claim}/{path}".rstrip("/"), ""
+            return f"claim:{claim}/{path}".rstrip("/"), None
         case ImageSource(reference=reference):
             name, _, digest = reference.partition("@")
-            return f"image:{name}", digest
-    return "", ""
+            return f"image:{name}", digest or None
+    return None, None
 
 
 def _is_consumer(pod: Mapping[str, Any]) -> bool:

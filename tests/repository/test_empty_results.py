@@ -11,7 +11,6 @@ from tests.repository.tree import sources
 PIECES_OF_TEXT: Final = {
     "cli.source_urls.sent",
     "decisions.authorization._kubelet_hint",
-    "decisions.inventory.describe_source",
     "decisions.pasted_addresses._describe_left_out",
     "errors.asked",
     "httpd.reading._origin_form",
@@ -27,7 +26,6 @@ FIELDS: Final = {
     "decisions.setting_parsers.parse_config_map",
     "decisions.setting_parsers.parse_proxy",
     "worker.public_api.tables._object_name",
-    "worker.public_api.request_info.parameter",
 }
 """These return the value of a field that a wire format or a stored format leaves empty."""
 

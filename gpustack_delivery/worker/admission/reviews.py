@@ -85,11 +85,11 @@ class Review:
         return dict(self.new.get("spec") or {})
 
     @property
-    def rbac_resource(self) -> str:
-        """Return resource and subresource as RBAC writes them."""
+    def rbac_resource(self) -> str | None:
+        """Return resource and subresource as RBAC writes them; None for a kind that is unknown."""
         if self.subresource:
             return f"{self.resource}/{self.subresource}"
-        return self.resource
+        return self.resource or None
 
 
 def response_timeout_seconds(query: str) -> float:

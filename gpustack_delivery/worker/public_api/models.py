@@ -173,13 +173,13 @@ class ModelsApi:
         reply = upstream.open()
         if reply.status >= 300:
             return self._buffered_response(reply, info, None)
-        bookmarks = info.parameter("allowWatchBookmarks").lower() not in {"", "false", "0"}
+        bookmarks = (info.parameter("allowWatchBookmarks") or "false").lower() not in {"false", "0"}
         show = partial(self._format_event, layout, info.parameter("includeObject"))
         events = PublicWatchBody(upstream, reply, show, bookmarks=bookmarks)
         return Response(200, list(JSON), events, live=True)
 
     def _format_event(
-        self, layout: TableLayout | None, include: str, kind: str, body: Json
+        self, layout: TableLayout | None, include: str | None, kind: str, body: Json
     ) -> Json:
         """Return a watch event's object, as a Table if one was requested."""
         if layout is None or kind == "ERROR":

@@ -89,9 +89,10 @@ class RequestInfo:
         """
         resource = self.served.resource
         name = self.name
-        if not name and self.verb in {"list", "watch"}:
+        selector = self.parameter("fieldSelector")
+        if selector and not name and self.verb in {"list", "watch"}:
             # RBAC takes the name from a field selector.
-            key, _, selected = self.parameter("fieldSelector").partition("=")
+            key, _, selected = selector.partition("=")
             if key == "metadata.name" and not object_name_problem(selected):
                 name = selected
         return RequestedAccess(
@@ -102,13 +103,13 @@ class RequestInfo:
     def timeout_seconds(self) -> int:
         """Return the `timeoutSeconds` parameter; 0 if it is missing or malformed."""
         text = self.parameter("timeoutSeconds")
-        if re.fullmatch(r"[0-9]{1,9}", text):
+        if text and re.fullmatch(r"[0-9]{1,9}", text):
             return int(text)
         return 0
 
-    def parameter(self, name: str) -> str:
-        """Return a query parameter, empty when absent."""
-        return next((value for key, value in self.query if key == name), "")
+    def parameter(self, name: str) -> str | None:
+        """Return a query parameter, or None if it is absent or, which is the same, empty."""
+        return next((value for key, value in self.query if key == name), None) or None
 
     def query_without(self, *names: str) -> str:
         """Return the query to forward, without these parameters."""

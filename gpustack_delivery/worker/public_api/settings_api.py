@@ -93,7 +93,8 @@ class SettingsApi:
         objects = list(self._store.objects(current).values())
         if info.namespace not in {"", self._store.namespace}:
             return []
-        for term in filter(None, info.parameter("fieldSelector").split(",")):
+        selector = info.parameter("fieldSelector") or ""
+        for term in filter(None, selector.split(",")):
             match = _FIELD_TERM.fullmatch(term)
             if not match:
                 raise bad_request("settings are selected by metadata.name and metadata.namespace")
@@ -144,7 +145,7 @@ class SettingsApi:
 
         since = info.parameter("resourceVersion")
         first = []
-        if since in {"", "0"}:
+        if since is None or since == "0":
             first = [line("ADDED", one) for one in known]
         elif not _unchanged_since(current, since):
             first = [line("MODIFIED", one) for one in known]

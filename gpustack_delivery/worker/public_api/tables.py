@@ -67,7 +67,9 @@ class TableLayout:
     columns: tuple[TableColumn, ...]
     cells: Callable[[Mapping[str, Any]], list[Any]]
 
-    def table(self, objects: Sequence[Json], metadata: Json, include: str, now: float) -> Json:
+    def table(
+        self, objects: Sequence[Json], metadata: Json, include: str | None, now: float
+    ) -> Json:
         """Return the table of some objects.
 
         Args:
@@ -95,9 +97,9 @@ class TableLayout:
         return row
 
 
-def check_include(include: str) -> None:
+def check_include(include: str | None) -> None:
     """Raise the 400 for an invalid `includeObject`."""
-    if include not in ("", "Metadata", "Object", "None"):
+    if include not in (None, "Metadata", "Object", "None"):
         raise bad_request(
             f'Unable to convert to Table as requested: includeObject: Invalid value: "{include}": '
             "must be 'Metadata', 'Object', 'None', or empty"

@@ -148,7 +148,6 @@ def test_the_fingerprint_changes_with_the_template() -> None:
     cordon = Taint("node.kubernetes.io/unschedulable", effect="NoSchedule")
     assert rendering("image", cordon).fingerprint == base.fingerprint
     assert base.digest == DIGEST
-    assert WarmUpTemplate(artifact(digest=""), "image").digest == ""
 
 
 def test_a_rendered_pod_is_parsed_back_before_and_after_scheduling() -> None:
