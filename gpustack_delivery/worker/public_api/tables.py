@@ -75,7 +75,7 @@ class TableLayout:
         Args:
             objects: the objects, in the public API version.
             metadata: the metadata of their list, or of the single object.
-            include: how much of an object its row includes: Metadata, Object or None.
+            include: how much of an object its row includes: "Metadata" (default), "Object", "None".
             now: the current time, for the Age column.
         """
         kept = ("resourceVersion", "continue", "remainingItemCount")

@@ -148,6 +148,8 @@ def test_the_fingerprint_changes_with_the_template() -> None:
     cordon = Taint("node.kubernetes.io/unschedulable", effect="NoSchedule")
     assert rendering("image", cordon).fingerprint == base.fingerprint
     assert base.digest == DIGEST
+    with pytest.raises(ValueError, match="with a digest"):
+        _ = WarmUpTemplate(artifact(digest=""), "image").digest
 
 
 def test_a_rendered_pod_is_parsed_back_before_and_after_scheduling() -> None:
