@@ -3,8 +3,8 @@
 A *connection* is the way in which a source is reached. The status has a fingerprint of the one that
 last worked, so a new leader sees a change too, such as one that came with `helm upgrade`.
 
-A changed connection gets a *trial*: the requests of a revalidation, without its consequences. A
-failed trial only sets Degraded. The artifact's revalidations keep their times, and they alone
+A change leads to a connection check: the requests of a revalidation, without its consequences. A
+failed check only sets Degraded. The artifact's revalidations keep their times, and they alone
 revoke it, so that the administrator has until the next one to undo the change.
 """
 
@@ -27,7 +27,7 @@ from gpustack_delivery.decisions.artifacts.retry_delays import (
     retry_delay,
 )
 
-# The Degraded reasons after a failed trial. Only the first leads to a revocation.
+# The Degraded reasons after a failed connection check. Only the first leads to a revocation.
 REFUSED_AFTER_CHANGE: Final = "RefusedAfterChange"
 FAILS_AFTER_CHANGE: Final = "FailsAfterChange"
 
@@ -89,38 +89,38 @@ def after(change: str | None, failure: StepFailure) -> StepFailure:
     return replace(failure, message=f"after a change to {change}: {failure.message}")
 
 
-def failed_trial(status: ArtifactStatus) -> str | None:
-    """Return the reason of the Degraded condition if a trial has set it, or else None."""
+def failed_connection_check(status: ArtifactStatus) -> str | None:
+    """Return the reason of the Degraded condition if a connection check has set it, or None."""
     degraded = find(status.conditions, DEGRADED)
     if degraded and degraded.reason in {REFUSED_AFTER_CHANGE, FAILS_AFTER_CHANGE}:
         return degraded.reason
     return None
 
 
-def without_trial(status: ArtifactStatus, now: float) -> ArtifactStatus:
-    """Return the status as it would be if no trial had failed."""
-    if failed_trial(status):
+def without_failed_check(status: ArtifactStatus, now: float) -> ArtifactStatus:
+    """Return the status as it would be if no connection check had failed."""
+    if failed_connection_check(status):
         return with_degraded(status, FALSE, "Healthy", "", now)
     return status
 
 
-def gets_trials(status: ArtifactStatus) -> bool:
+def gets_connection_checks(status: ArtifactStatus) -> bool:
     """Return whether an artifact's source has confirmed it, and its last revalidation succeeded.
 
     Any other artifact is asked about at once anyway when the connection changes.
     """
-    degraded = holds(status.conditions, DEGRADED) and not failed_trial(status)
+    degraded = holds(status.conditions, DEGRADED) and not failed_connection_check(status)
     return status.is_resolved and not (degraded or fallback.is_fallback(status))
 
 
-def with_failed_trial(
+def with_failed_check(
     artifact: ModelArtifact, failure: StepFailure, now: float, interval: float, *, keeps: bool
 ) -> ArtifactStatus:
-    """Return the status after a failed trial, which says whether and when it will be revoked.
+    """Return the status after a failed check, which says whether and when it will be revoked.
 
     Args:
         artifact: the artifact as stored.
-        failure: the trial's outcome, with the change in its message.
+        failure: the check's outcome, with the change in its message.
         now: seconds since the epoch.
         interval: the seconds between revalidations.
         keeps: whether a resolved artifact without a Secret survives its source's refusal.
@@ -151,6 +151,7 @@ def turn_seconds(artifact: ModelArtifact, artifacts: int) -> float:
 def repeat_seconds(
     status: ArtifactStatus, failure: StepFailure, now: float, artifacts: int
 ) -> float:
-    """Return how soon a failed trial is repeated: the more artifacts there are, the later."""
-    delay = refusal_delay(status, failure, now) if failed_trial(status) else retry_delay(failure)
+    """Return how soon a failed check is repeated: the more artifacts there are, the later."""
+    has_failed = failed_connection_check(status)
+    delay = refusal_delay(status, failure, now) if has_failed else retry_delay(failure)
     return max(delay, min(artifacts, REFUSED_SECONDS))

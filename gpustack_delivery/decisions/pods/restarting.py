@@ -25,7 +25,7 @@ from gpustack_delivery.api_types.resources import CLAIMS, SECRETS, Json, Resourc
 from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
 from gpustack_delivery.decisions.artifacts.connection_changes import (
     REFUSED_AFTER_CHANGE,
-    failed_trial,
+    failed_connection_check,
 )
 from gpustack_delivery.decisions.artifacts.fallback import is_fallback
 from gpustack_delivery.decisions.node.reporting import is_untrusted
@@ -186,7 +186,7 @@ class Restarts:
         is_degraded = holds(status.conditions, DEGRADED)
         if is_degraded and not status.nodes.ready:
             return Obstacle.NO_SOURCE, f"neither its source nor a node can deliver {name}"
-        if failed_trial(status) == REFUSED_AFTER_CHANGE:
+        if failed_connection_check(status) == REFUSED_AFTER_CHANGE:
             return Obstacle.REVOCATION_DUE, f"the next revalidation will revoke {name}"
         # Behind an air gap, an artifact is healthy although no source answers.
         if (is_degraded or is_fallback(status)) and status.nodes.ready == 1 and self._lacks_peers:

@@ -17,7 +17,10 @@ from gpustack_delivery.decisions.artifacts.artifact_conditions import (
     with_condition,
     without_condition,
 )
-from gpustack_delivery.decisions.artifacts.connection_changes import failed_trial, gets_trials
+from gpustack_delivery.decisions.artifacts.connection_changes import (
+    failed_connection_check,
+    gets_connection_checks,
+)
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure, without_foreign_refusal
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction
 from gpustack_delivery.decisions.artifacts.retry_delays import UNAVAILABLE_SECONDS, retry_delay
@@ -94,7 +97,7 @@ class AnonymousChecks:
                 return status, UNAVAILABLE_SECONDS
             return without_condition(status, CREDENTIAL_MISSING), None
         # A refusal says nothing about the Secret while the source fails with the Secret too.
-        if not gets_trials(status) or failed_trial(status):
+        if not gets_connection_checks(status) or failed_connection_check(status):
             return status, None
         answer = self._answers.get(artifact.metadata.uid)
         if answer is None or answer.valid_until <= clock.monotonic():

@@ -141,7 +141,7 @@ def test_a_new_leader_tries_a_change_that_it_did_not_see_and_nothing_else() -> N
         assert degraded_reasons(kube).keys() == {"Healthy"}
 
 
-def test_an_outdated_crd_causes_no_repeated_trials_or_writes(monkeypatch) -> None:
+def test_an_outdated_crd_causes_no_repeated_checks_or_writes(monkeypatch) -> None:
     to_wire = ArtifactStatus.to_wire
     written = []
 
@@ -162,7 +162,7 @@ def test_an_outdated_crd_causes_no_repeated_trials_or_writes(monkeypatch) -> Non
         assert (probes(harness.hub), len(written)) == (1, 1)
 
 
-def test_artifacts_of_one_model_share_a_trial() -> None:
+def test_artifacts_of_one_model_share_a_check() -> None:
     with ArtifactHarness(many(["org/a", "org/b"] * 10)) as harness:
         harness.hub.probe_error = MISSING
         set_setting(harness.kube, ENDPOINT, MIRROR)
@@ -171,7 +171,7 @@ def test_artifacts_of_one_model_share_a_trial() -> None:
         assert probes(harness.hub) <= 2 * 4  # each thread may ask before the first has its answer
 
 
-def test_a_rate_limit_postpones_trials_and_blames_no_artifact() -> None:
+def test_a_rate_limit_postpones_checks_and_blames_no_artifact() -> None:
     with ArtifactHarness(many([f"org/m{number}" for number in range(20)])) as harness:
         limited = SourceError(UNAVAILABLE, "HTTP 429", pause_seconds=120).because(Cause.RATE_LIMIT)
         harness.hub.probe_error = limited
@@ -186,7 +186,7 @@ def test_a_rate_limit_postpones_trials_and_blames_no_artifact() -> None:
 
 
 @pytest.mark.parametrize("pause", [0, 3600])
-def test_a_mirror_that_answers_only_429_fails_its_trials(pause: float) -> None:
+def test_a_mirror_that_answers_only_429_fails_its_checks(pause: float) -> None:
     with ArtifactHarness(many([f"org/m{number}" for number in range(20)])) as harness:
         limited = SourceError(UNAVAILABLE, "HTTP 429", pause_seconds=pause).because(
             Cause.RATE_LIMIT
@@ -203,7 +203,7 @@ def test_a_mirror_that_answers_only_429_fails_its_trials(pause: float) -> None:
         assert degraded_reasons(harness.kube) == {"Healthy": 20}
 
 
-def test_the_reserve_that_trials_leave_blames_no_artifact(monkeypatch) -> None:
+def test_the_reserve_that_checks_leave_blames_no_artifact(monkeypatch) -> None:
     """Copies of one token share its limit, which also outlasts the next change."""
     kube = EmulatedKube()
     for name in map(str, range(8)):
@@ -251,7 +251,7 @@ def test_a_new_proxy_password_is_a_change_that_tenants_cannot_guess() -> None:
         assert message(harness).startswith("after a change to the proxy variables")
 
 
-def test_repetitions_do_not_use_up_the_requests_of_first_trials(monkeypatch) -> None:
+def test_repetitions_do_not_use_up_the_requests_of_first_checks(monkeypatch) -> None:
     with ArtifactHarness(many([f"org/m{number}" for number in range(16)])) as harness:
         left: list[int] = []
 

@@ -1,7 +1,8 @@
 """Tries a changed connection for thousands of artifacts, without exhausting a source's rate limit.
 
-`decisions.artifacts.connection_changes` says what a trial is. Trials are spread over a few minutes,
-artifacts that ask the same question share one, and part of a rate limit is left for other work.
+`decisions.artifacts.connection_changes` says what a connection check is. The checks are spread over
+a few minutes, artifacts that ask the same question share one, and part of a rate limit is left for
+other work.
 """
 
 import threading
@@ -33,7 +34,7 @@ from gpustack_delivery.worker.controllers.artifact_sources import ArtifactSource
 # be silent for a minute. Otherwise a proxy that drops packets would cost a timeout per artifact.
 _SILENT_REPOSITORIES: Final = 3
 _SLOW_SECONDS: Final = 2.0
-# A rate limit postpones trials. But one that lets none through for this long fails them.
+# A rate limit postpones checks. But one that lets none through for this long fails them.
 _LIMITED_SECONDS: Final = 240.0
 _ALWAYS_LIMITED: Final = StepFailure(
     ResolutionReason.SOURCE_UNAVAILABLE,
@@ -43,8 +44,8 @@ _ALWAYS_LIMITED: Final = StepFailure(
 
 
 @dataclass(frozen=True, slots=True)
-class TrialResult:
-    """An artifact's status after a trial, or while it waits for one, and when to look again."""
+class ConnectionCheckResult:
+    """An artifact's status after a check, or while it waits for one, and when to look again."""
 
     status: ArtifactStatus
     requeue_seconds: float | None = None
@@ -59,14 +60,14 @@ class _Answer:
 
 @dataclass(slots=True)
 class _Round:
-    """What the trials since the last change have found; times are monotonic.
+    """What the checks since the last change have found; times are monotonic.
 
     Attributes:
         answers: by question.
         paused_until: by server and credential, after its rate limit was reached.
         admitted: the servers that have had another outcome than a rate limit, with any credential.
         unanswered: by server, the repositories that have timed out since it last answered.
-        silences: by server, the failure that stands in for further trials.
+        silences: by server, the failure that stands in for further checks.
     """
 
     began: float
@@ -78,8 +79,8 @@ class _Round:
     silences: dict[Hashable, _Answer] = field(default_factory=dict)
 
 
-class Trials:
-    """Runs trials for the artifact controller's threads. `_lock` guards a round's silences."""
+class ConnectionChecks:
+    """Runs the checks for the artifact controller's threads. `_lock` guards a round's silences."""
 
     def __init__(self, context: ControllerContext, sources: ArtifactSources) -> None:
         self._context = context
@@ -93,7 +94,9 @@ class Trials:
         artifacts = len(self._context.informers.artifacts.items())
         self._round = _Round(self._clock.monotonic(), artifacts)
 
-    def advance(self, artifact: ModelArtifact, source: RemoteSource, change: str) -> TrialResult:
+    def advance(
+        self, artifact: ModelArtifact, source: RemoteSource, change: str
+    ) -> ConnectionCheckResult:
         """Try an artifact's connection if its turn has come; `change` names what has changed."""
         this_round = self._round
         status = artifact.status
@@ -105,41 +108,41 @@ class Trials:
         if answer is None or answer.valid_until <= now:
             turn = changes.turn_seconds(artifact, this_round.artifacts)
             if answer is not None and login in this_round.paused_until:
-                turn += changes.LONGEST_ROUND_SECONDS  # repetitions must not starve first trials
+                turn += changes.LONGEST_ROUND_SECONDS  # repetitions must not starve first checks
             wait = this_round.paused_until.get(login, this_round.began) + turn - now
             if wait <= 0:
                 answer = self._ask(this_round, artifact, source, login)
                 if answer is None:
-                    return TrialResult(status, 0.0)
+                    return ConnectionCheckResult(status, 0.0)
                 this_round.answers[question] = answer
             elif server_of(source) in this_round.admitted or login not in this_round.paused_until:
-                return TrialResult(status, wait)
+                return ConnectionCheckResult(status, wait)
             elif (remaining := this_round.began + _LIMITED_SECONDS - now) > 0:
-                return TrialResult(status, min(wait, remaining))
+                return ConnectionCheckResult(status, min(wait, remaining))
             else:
                 answer = _Answer(_ALWAYS_LIMITED, now + wait)
         if answer.failure is None:
-            return TrialResult(status, passed=True)
+            return ConnectionCheckResult(status, passed=True)
         values = self._context.settings.values()
-        status = changes.with_failed_trial(
+        status = changes.with_failed_check(
             artifact,
             changes.after(change, answer.failure),
             self._clock.now(),
             REVALIDATE_INTERVAL.value(values),
             keeps=keeps_refused(values),
         )
-        return TrialResult(status, max(answer.valid_until - self._clock.monotonic(), 0.0))
+        return ConnectionCheckResult(status, max(answer.valid_until - self._clock.monotonic(), 0.0))
 
     def _ask(
         self, this_round: _Round, artifact: ModelArtifact, source: RemoteSource, login: Hashable
     ) -> _Answer | None:
-        """Ask the source; return None if a rate limit or another change leaves the trial open."""
+        """Ask the source; return None if a rate limit or another change leaves the check open."""
         server = server_of(source)
         began = self._clock.monotonic()
         silence = this_round.silences.get(server)
         if silence is not None and began < silence.valid_until:
             return silence
-        # A first trial may use the reserve, or our own restraint would pass for the server's 429.
+        # A first check may use the reserve, or our own restraint would pass for the server's 429.
         with leaving_a_reserve() if server in this_round.admitted else nullcontext():
             outcome = self._sources.run(
                 artifact,
