@@ -19,17 +19,17 @@ _HELP: Final = {
         "only when they recur."
     ),
     "reconcile_duration_seconds": (
-        "How long a reconcile takes; for `artifacts` that includes hub requests."
+        "How long a reconcile takes; for `artifacts` that includes requests to sources."
     ),
     "admission_reviews": (
         "Webhook calls: `allowed`, `denied`, or `failed` (the worker could not decide)."
     ),
-    "hub_questions": "Hub queries for artifacts: `Answered`, or a failure's reason.",
+    "hub_questions": "Queries to artifacts' sources: `Answered`, or a failure's reason.",
     "nodes": (
         "Nodes that are `Ready`, which includes a plugin's restart, or else `Full`, `NotReady`, "
         "`NotReporting` or `PluginGone`."
     ),
-    "stranded_artifacts": "Artifacts that neither a hub nor a node can deliver.",
+    "stranded_artifacts": "Artifacts that neither their source nor a node can deliver.",
     "unrestartable_pods": (
         "Running Pods that could not be started again: `ArtifactRevoked`, `ArtifactDeleted`, "
         "`ArtifactReplaced`, `SecretDeleted`, `SecretEmptied`, `SecretOmitted`, `ClaimDeleted`, "

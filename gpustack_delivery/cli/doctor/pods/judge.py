@@ -243,7 +243,7 @@ class Judge:
         if outage and self._now - scheduled_at(pod) > GRACE_SECONDS:
             return outage
         if is_stranded(artifact.status):
-            why = "neither a hub nor a node has the model"
+            why = "neither the source nor a node has the model"
             return Diagnosis(CANNOT_START, why, "see the line `artifacts`", ours=True)
         return self._of_download(node, artifact.status)
 
