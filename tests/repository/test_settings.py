@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.api_types.node_store import NodeStoreSpec
+from gpustack_delivery.api_types.node_store import NodeStoreSpec, Watermarks
 from gpustack_delivery.api_types.sources import SourceKind
+from gpustack_delivery.api_types.stores import ModelStore
 from gpustack_delivery.api_types.wire import camel_case
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.decisions.node.configuration import merge
@@ -87,6 +88,23 @@ def test_a_new_settings_default_is_not_written(setting: Setting[Any]) -> None:
     part = reduce(lambda outer, name: outer.get(name, {}), parents, default_spec().to_wire())
     assert (key in part) == (path in WRITTEN_BY_DEFAULT), (
         f"give the field {NODE_FIELDS[setting]} the Setting's default in api_types/node_store.py"
+    )
+
+
+@pytest.mark.parametrize(
+    "setting", [one for one in settings.SETTINGS if one.pool_field], ids=attrgetter("name")
+)
+def test_a_model_store_overrides_the_setting(setting: Setting[Any]) -> None:
+    """Otherwise the worker would report the Setting as having no effect, although it applies."""
+    _, example = TYPES[place_and_type(setting)[1]]
+    if setting.pool_field == "watermarks":
+        example = Watermarks(7, 6)
+    store = ModelStore.from_wire({"metadata": {"name": "all"}, "spec": {"nodeSelector": {}}})
+    store = replace(store, spec=replace(store.spec, **{setting.pool_field: example}))
+    spec = merge(settings.effective({}, {}), [store], {}, None, None).spec
+    value_in = attrgetter(NODE_FIELDS[setting])
+    assert value_in(spec) != value_in(default_spec()), (
+        f"let merge in decisions/node/configuration.py apply a ModelStore's {setting.pool_field}"
     )
 
 
