@@ -41,6 +41,21 @@ _SAMPLE: Final = (
     (Link.API, Way.DROPPED, Scope.FIRST, "ready"),
     (Link.WORKER, Way.ERROR, Scope.ALL, "cold"),
 )
+_LINKS: Final = {
+    Link.HUB: "the hub",
+    Link.PEER: "peers",
+    Link.API: "the API server",
+    Link.WORKER: "the worker",
+}
+_WAYS: Final = {
+    Way.DROPPED: "drops all packets",
+    Way.REFUSED: "refuses connections",
+    Way.ONE_DIRECTION: "works in one direction",
+    Way.LARGE_LOST: "loses large packets",
+    Way.CRAWLING: "is very slow",
+    Way.ERROR: "returns errors",
+    Way.FLAPPING: "comes and goes",
+}
 
 
 def sample(bench: Bench) -> list[MeasuredRow]:
@@ -52,7 +67,8 @@ def sample(bench: Bench) -> list[MeasuredRow]:
 
 
 def _measure(bench: Bench, link: Link, way: Way, scope: Scope, start: str) -> list[MeasuredRow]:
-    name = f"{link} link, {way}, {'all nodes' if scope is Scope.ALL else 'first node'}"
+    whose = "every node's" if scope is Scope.ALL else "the first node's"
+    name = f"{whose} link to {_LINKS[link]} {_WAYS[way]}"
     bench.log(f"network faults: {name}")
     with (
         bench.scratch() as folder,
