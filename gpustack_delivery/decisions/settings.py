@@ -15,9 +15,10 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from gpustack_delivery.api_types.sources import SourceKind
+from gpustack_delivery.api_types.stores import ModelStore
 from gpustack_delivery.decisions import setting_parsers as parsers
 from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.signatures.policy import parse_policy
@@ -52,7 +53,8 @@ class Setting[Value]:
             An edit to such a value is rejected, but a stored one applies and is reported.
         node_field: the attribute of `NodeStoreSpec` that carries the value to the nodes, as a
             dotted path. The value must then be a text, a whole number or a switch.
-        pool_field: the attribute of a ModelStore's spec with which `merge` overrides the value.
+        pool_field: the attribute of `StoreSpec` that overrides the value on a ModelStore's nodes,
+            as a dotted path.
         kind: the kind of source whose endpoints it names.
     """
 
@@ -74,6 +76,17 @@ class Setting[Value]:
     def value(self, values: Mapping[str, str]) -> Value:
         """Return this Setting's parsed value, given the texts of all Settings by name."""
         return self.parse(values[self.name])
+
+    def override_by(self, store: ModelStore) -> Value | None:
+        """Return the value that a ModelStore sets in place of this Setting's, or None."""
+        if self.pool_field is None:
+            return None
+        found: Any = store.spec
+        for name in self.pool_field.split("."):
+            found = getattr(found, name)
+            if found is None:
+                break
+        return cast("Value | None", found)
 
 
 def _endpoint_setting(
@@ -203,7 +216,7 @@ HIGH_WATERMARK: Final = Setting(
     "The usage of the cache filesystem, in percent, above which collection starts; 2 to 95.",
     parse=parsers.whole_number(2, MAX_HIGH_PERCENT),
     node_field="watermarks.high_percent",
-    pool_field="watermarks",
+    pool_field="watermarks.high_percent",
 )
 LOW_WATERMARK: Final = Setting(
     "model-store-low-watermark",
@@ -211,7 +224,7 @@ LOW_WATERMARK: Final = Setting(
     "The usage, in percent, at which collection stops; 1 to 94, and below the high watermark.",
     parse=parsers.whole_number(1, MAX_HIGH_PERCENT - 1),
     node_field="watermarks.low_percent",
-    pool_field="watermarks",
+    pool_field="watermarks.low_percent",
 )
 DOWNLOAD_CONCURRENCY: Final = Setting(
     "model-store-download-concurrency",

@@ -67,14 +67,12 @@ def _of_the_nodes(
     peers = settings.PEER_SYNC
     if peers.name in stored and peers.value(values) and _lack_ports(kube, namespace):
         yield peers, "has no effect, because no plugin has a peer port; see modelManager.port"
-    pooled = {
-        one: one.pool_field for one in settings.SETTINGS if one.pool_field and one.name in stored
-    }
+    pooled = [one for one in settings.SETTINGS if one.pool_field and one.name in stored]
     if not pooled:
         return
     pools = list(map(ModelStore.from_wire, list_all(kube, MODEL_STORES)))
-    for setting, field in pooled.items():
-        names = [pool.metadata.name for pool in pools if getattr(pool.spec, field) is not None]
+    for setting in pooled:
+        names = [pool.metadata.name for pool in pools if setting.override_by(pool) is not None]
         if names:
             yield setting, f"has no effect on the nodes of the ModelStore {abbreviate(names)}"
 

@@ -110,9 +110,9 @@ def omits_the_variable_from_seed_errors(environment: Any) -> None:
 
 def _limit(patch: Patch, change: Any) -> None:
     """Compute a node's download limits from `change(spec)` instead of its ModelStore's spec."""
-    limits = configuration._limits
+    fields = configuration._fields
 
-    def limited(values: Any, store: Any) -> Any:
-        return limits(values, store and replace(store, spec=change(store.spec)))
+    def limited(values: Any, part: Any, store: Any = None) -> Any:
+        return fields(values, part, store and replace(store, spec=change(store.spec)))
 
-    patch.setattr(configuration, "_limits", limited)
+    patch.setattr(configuration, "_fields", limited)

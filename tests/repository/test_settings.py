@@ -95,16 +95,15 @@ def test_a_new_settings_default_is_not_written(setting: Setting[Any]) -> None:
     "setting", [one for one in settings.SETTINGS if one.pool_field], ids=attrgetter("name")
 )
 def test_a_model_store_overrides_the_setting(setting: Setting[Any]) -> None:
-    """Otherwise the worker would report the Setting as having no effect, although it applies."""
     _, example = TYPES[place_and_type(setting)[1]]
-    if setting.pool_field == "watermarks":
-        example = Watermarks(7, 6)
     store = ModelStore.from_wire({"metadata": {"name": "all"}, "spec": {"nodeSelector": {}}})
-    store = replace(store, spec=replace(store.spec, **{setting.pool_field: example}))
+    name, _, inner = setting.pool_field.partition(".")
+    assert hasattr(store.spec, name), f"add the field {name} to StoreSpec in api_types/stores.py"
+    value = replace(Watermarks(90, 1), **{inner: example}) if inner else example
+    store = replace(store, spec=replace(store.spec, **{name: value}))
     spec = merge(settings.effective({}, {}), [store], {}, None, None).spec
-    value_in = attrgetter(NODE_FIELDS[setting])
-    assert value_in(spec) != value_in(default_spec()), (
-        f"let merge in decisions/node/configuration.py apply a ModelStore's {setting.pool_field}"
+    assert attrgetter(NODE_FIELDS[setting])(spec) == example, (
+        f"let merge in decisions/node/configuration.py pass the ModelStore for {setting.pool_field}"
     )
 
 
