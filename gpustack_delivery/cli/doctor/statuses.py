@@ -254,7 +254,7 @@ def check_artifacts(objects: ClusterObjects, now: float) -> Iterator[ProblemErro
     problems: list[ProblemError | str] = []
     if stranded:
         message = f"{named(stranded)}: only the expectedDigest is known, and no node has the model"
-        remedy = "restore access to the hub, or bring the model with `gpustack-delivery import`"
+        remedy = "restore access to the source, or bring the model with `gpustack-delivery import`"
         problems.append(ProblemError(message, remedy))
     others = [one for one in objects.all(MODEL_ARTIFACTS) if full_name(one) not in stranded]
     problems += _unhealthy(objects, MODEL_ARTIFACTS, others, now)
