@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from gpustack_delivery.api_types.node_store import NodeStoreSpec, Watermarks
+from gpustack_delivery.api_types.node_store import NodeStoreSpec
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.stores import ModelStore
 from gpustack_delivery.api_types.wire import camel_case
@@ -31,6 +31,9 @@ WRITTEN_BY_DEFAULT = {
 }
 """The fields that a node's spec has while every Setting has its default. No new one may join."""
 each_node_setting = pytest.mark.parametrize("setting", NODE_FIELDS, ids=attrgetter("name"))
+each_pool_setting = pytest.mark.parametrize(
+    "setting", [one for one in settings.SETTINGS if one.pool_field], ids=attrgetter("name")
+)
 
 
 def place_and_type(setting: Setting[Any]) -> tuple[str, type]:
@@ -38,15 +41,24 @@ def place_and_type(setting: Setting[Any]) -> tuple[str, type]:
     return camel_case(NODE_FIELDS[setting]), type(setting.parse(setting.default))
 
 
+def type_at(path: str, schema: dict[str, Any]) -> str | None:
+    """Return the type that a CRD gives to a dotted path, or None if it has no such field."""
+    for key in path.split("."):
+        schema = schema.get("properties", {}).get(key, {})
+    return schema.get("type")
+
+
+def nested(path: str, value: Any) -> Any:
+    """Return a spec that has only this value, at a dotted path."""
+    return reduce(lambda inner, key: {key: inner}, reversed(path.split(".")), value)
+
+
 @each_node_setting
 def test_the_crd_has_the_settings_field(setting: Setting[Any]) -> None:
     """The API server refuses a node's whole spec for one field that the CRD lacks."""
     path, kind = place_and_type(setting)
-    schema = SPEC
-    for key in path.split("."):
-        schema = schema.get("properties", {}).get(key, {})
     wanted, _ = TYPES[kind]
-    assert schema.get("type") == wanted, (
+    assert type_at(path, SPEC) == wanted, (
         f"add spec.{path} of type {wanted} to chart/crds/nodemodelstores.yaml"
     )
 
@@ -55,8 +67,7 @@ def test_the_crd_has_the_settings_field(setting: Setting[Any]) -> None:
 def test_the_node_reads_the_settings_field(setting: Setting[Any]) -> None:
     path, kind = place_and_type(setting)
     _, example = TYPES[kind]
-    wire: Any = reduce(lambda inner, key: {key: inner}, reversed(path.split(".")), example)
-    found: object = NodeStoreSpec.from_wire(wire)
+    found: object = NodeStoreSpec.from_wire(nested(path, example))
     for name in NODE_FIELDS[setting].split("."):
         found = getattr(found, name, None)
     assert found == example, (
@@ -91,20 +102,30 @@ def test_a_new_settings_default_is_not_written(setting: Setting[Any]) -> None:
     )
 
 
-@pytest.mark.parametrize(
-    "setting", [one for one in settings.SETTINGS if one.pool_field], ids=attrgetter("name")
-)
-def test_a_model_store_overrides_the_setting(setting: Setting[Any]) -> None:
-    _, example = TYPES[place_and_type(setting)[1]]
-    store = ModelStore.from_wire({"metadata": {"name": "all"}, "spec": {"nodeSelector": {}}})
-    name, _, inner = setting.pool_field.partition(".")
-    assert hasattr(store.spec, name), f"add the field {name} to StoreSpec in api_types/stores.py"
-    value = replace(Watermarks(90, 1), **{inner: example}) if inner else example
-    store = replace(store, spec=replace(store.spec, **{name: value}))
-    spec = merge(settings.effective({}, {}), [store], {}, None, None).spec
-    assert attrgetter(NODE_FIELDS[setting])(spec) == example, (
-        f"let merge in decisions/node/configuration.py pass the ModelStore for {setting.pool_field}"
+@each_pool_setting
+def test_the_model_stores_crd_has_the_settings_field(setting: Setting[Any]) -> None:
+    """Otherwise the API server would drop the override."""
+    assert setting.node_field, "only a Setting with a node_field can have a pool_field"
+    path, kind = place_and_type(setting)
+    wanted, _ = TYPES[kind]
+    assert type_at(path, SCHEMAS["ModelStore"]) == wanted, (
+        f"add spec.{path} of type {wanted} to chart/crds/modelstores.yaml"
     )
+
+
+@each_pool_setting
+def test_a_model_store_overrides_the_setting(setting: Setting[Any]) -> None:
+    path, kind = place_and_type(setting)
+    _, example = TYPES[kind]
+    wire = nested(path, example)
+    if "watermarks" in wire:  # they are valid only as a pair
+        wire["watermarks"] = {"highPercent": 90, "lowPercent": 1} | wire["watermarks"]
+    store = ModelStore.from_wire({"metadata": {"name": "all"}, "spec": wire})
+    assert setting.override_by(store) == example, (
+        f"let StoreSpec.from_wire in api_types/stores.py read spec.{path} as {setting.pool_field}"
+    )
+    spec = merge(settings.effective({}, {}), [store], {}, None, None).spec
+    assert attrgetter(NODE_FIELDS[setting])(spec) == example
 
 
 def test_a_setting_fills_every_field_of_the_crd() -> None:
