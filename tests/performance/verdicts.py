@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import count
 from typing import Final
 
 from tests.performance.bench import Bench
@@ -11,6 +12,11 @@ from tests.performance.rows import PREVIOUS, MeasuredRow, Row
 MOST_SLOWDOWN: Final = 1.12
 """As far from an equal build as from one that is a quarter slower."""
 FURTHER_ROUNDS: Final = 2
+RELEASE_ROUNDS_FACTOR: Final = 5
+"""How many times its planned rounds a comparison with a release may take.
+
+On shared cores, two runs of one build often differ by more than `MOST_SLOWDOWN`.
+"""
 
 Measurement = Callable[[Bench], list[MeasuredRow]]
 
@@ -34,8 +40,10 @@ def decide(measure: Measurement, bench: Bench, previous: Build | None) -> list[M
         rows = one_round(0)
         for number in range(1, bench.rounds):
             rows = _joined(rows, one_round(number))
-    for number in range(bench.rounds, bench.rounds + FURTHER_ROUNDS):
-        doubtful = [found for found in rows if found.doubtful]
+    for number in count(bench.rounds):
+        doubtful = [
+            found for found in rows if found.doubtful and number < _most_rounds(found.row, bench)
+        ]
         if not doubtful:
             break
         for found in doubtful:
@@ -43,6 +51,12 @@ def decide(measure: Measurement, bench: Bench, previous: Build | None) -> list[M
             bench.log(f"one more round, because {what} is {found.checked_value:.2f}")
         rows = _joined(rows, one_round(number))
     return rows
+
+
+def _most_rounds(row: Row, bench: Bench) -> int:
+    if row.peer == PREVIOUS:
+        return bench.rounds * RELEASE_ROUNDS_FACTOR
+    return bench.rounds + FURTHER_ROUNDS
 
 
 def _beside(
