@@ -52,7 +52,9 @@ def beside_a_release(ours: list[float]) -> dict:
     [
         pytest.param([10.2], True, id="an equal build"),
         pytest.param([12.5] * 5, False, id="a quarter slower"),
-        pytest.param([11, 12.5, 12.5, 12.5, 12.5], False, id="a quarter slower, with one lucky round"),
+        pytest.param(
+            [11, 12.5, 12.5, 12.5, 12.5], False, id="a quarter slower, with one lucky round"
+        ),
         pytest.param([13, 10, 10], True, id="an equal build, with one disturbed round"),
         pytest.param([13, 13, 10, 10, 10], True, id="an equal build, with two disturbed rounds"),
     ],
@@ -62,7 +64,7 @@ def test_a_time_near_or_beyond_its_limit_gets_more_rounds_before_it_decides(ours
     assert (found["ok"], found["rounds"]) == (ok, len(ours))
 
 
-def test_a_row_with_another_baseline_gets_only_two_more_rounds():
+def test_a_row_with_another_baseline_asks_for_only_two_more_rounds():
     row = Row("a download", "s", "one node", at_most=1.3)
     (found,) = decide(lambda _: [row.compare([14], [10])], BENCH, EARLIER)
     assert (found.missed, len(found.our_values)) == (True, 3)

@@ -120,6 +120,11 @@ def test_a_model_store_overrides_the_setting(setting: Setting[Any]) -> None:
     wire = nested(path, example)
     if "watermarks" in wire:  # they are valid only as a pair
         wire["watermarks"] = {"highPercent": 90, "lowPercent": 1} | wire["watermarks"]
+    empty = ModelStore.from_wire({"metadata": {"name": "all"}, "spec": {}})
+    name = setting.pool_field.partition(".")[0]
+    assert getattr(empty.spec, name, "missing") is None, (
+        f"give StoreSpec in api_types/stores.py the field {name}, which is None unless it is set"
+    )
     store = ModelStore.from_wire({"metadata": {"name": "all"}, "spec": wire})
     assert setting.override_by(store) == example, (
         f"let StoreSpec.from_wire in api_types/stores.py read spec.{path} as {setting.pool_field}"
@@ -128,11 +133,21 @@ def test_a_model_store_overrides_the_setting(setting: Setting[Any]) -> None:
     assert attrgetter(NODE_FIELDS[setting])(spec) == example
 
 
+def leaves(schema: dict[str, Any], others: set[str]) -> set[str]:
+    """Return the dotted paths of a spec's values, except those in the top-level fields `others`."""
+    fields = {".".join(path) for path in names(schema) if path and path[0] not in others}
+    return fields - {field.rpartition(".")[0] for field in fields}
+
+
 def test_a_setting_fills_every_field_of_the_crd() -> None:
-    fields = {".".join(path) for path in names(SPEC) if path and path[0] not in NOT_SETTINGS}
-    leaves = fields - {field.rpartition(".")[0] for field in fields}
-    unfilled = leaves - set(map(camel_case, NODE_FIELDS.values()))
+    unfilled = leaves(SPEC, NOT_SETTINGS) - set(map(camel_case, NODE_FIELDS.values()))
     assert not unfilled, f"no Setting in decisions/settings.py has a node_field for {unfilled}"
+
+
+def test_every_field_of_a_model_store_overrides_a_setting() -> None:
+    overridden = {camel_case(field) for one, field in NODE_FIELDS.items() if one.pool_field}
+    ignored = leaves(SCHEMAS["ModelStore"], {"nodeSelector"}) - overridden
+    assert not ignored, f"no Setting in decisions/settings.py has a pool_field for {ignored}"
 
 
 def test_every_kind_of_source_has_a_setting() -> None:
