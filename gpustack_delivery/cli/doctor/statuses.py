@@ -32,6 +32,7 @@ from gpustack_delivery.cli.doctor.finding import NoticeError, ProblemError, name
 from gpustack_delivery.cli.doctor.objects import ClusterObjects, full_name, stored
 from gpustack_delivery.cli.doctor.workloads import RESTART_OUTDATED, restart_commands
 from gpustack_delivery.cli.shell import Command, command
+from gpustack_delivery.decisions.artifacts.fallback import NO_COPY_REMEDY
 from gpustack_delivery.decisions.health import (
     PLUGIN_UNREADY,
     NodeHealth,
@@ -254,8 +255,7 @@ def check_artifacts(objects: ClusterObjects, now: float) -> Iterator[ProblemErro
     problems: list[ProblemError | str] = []
     if stranded:
         message = f"{named(stranded)}: only the expectedDigest is known, and no node has the model"
-        remedy = "restore access to the source, or bring the model with `gpustack-delivery import`"
-        problems.append(ProblemError(message, remedy))
+        problems.append(ProblemError(message, NO_COPY_REMEDY))
     others = [one for one in objects.all(MODEL_ARTIFACTS) if full_name(one) not in stranded]
     problems += _unhealthy(objects, MODEL_ARTIFACTS, others, now)
     yield from problems or [f"{len(objects.artifacts)}, and none has failed"]

@@ -24,10 +24,11 @@ _SHORTEST_SECONDS: Final = 60.0
 _LONGEST_NEEDED_SECONDS: Final = 600.0
 FALLBACK_NOTE: Final = "the hub could not be reached; the expected digest is used as a fallback"
 ONLY_COPIES_NOTE: Final = "; only copies that nodes already have can be mounted"
-NO_COPY: Final = (
-    "no node has this model and the hub could not be reached; restore access to the hub (the "
-    "worker keeps retrying), or bring the model to a node with `gpustack-delivery import`"
+NO_COPY_REMEDY: Final = (
+    "restore access to the hub (the worker keeps retrying), "
+    "or bring the model to a node with `gpustack-delivery import`"
 )
+NO_COPY: Final = f"no node has this model and the hub could not be reached; {NO_COPY_REMEDY}"
 _UNREACHABLE: Final = Condition(HUB_UNREACHABLE, TRUE, "NoAnswer", FALLBACK_NOTE)
 
 
