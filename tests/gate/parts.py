@@ -77,18 +77,18 @@ TEST: Final = ("check", "quick", "spec", "user")
 GATE: Final = (
     Part("check", 1),
     Part("workflows", 1, needs=("actionlint", "shellcheck")),
-    Part("quick", 5),
-    Part("spec", 8),
+    Part("quick", 3),
+    Part("spec", 6),
     Part("user", 1),
     Part("huggingface", 1, needs=("huggingface.co",)),
-    Part("slow", 24, needs=_MOUNTS),
-    Part("cluster-newest", 9, needs=_MOUNTS),
-    Part("cluster-oldest", 5, needs=_MOUNTS),
-    Part("upgrade-cluster", 7, "cluster-life PYTEST_ARGS='-k previous-release'", _MOUNTS),
-    Part("upgrade-plugins", 2, f"upgrades PYTEST_ARGS='-k {RELEASES[-1]}'", _MOUNTS),
-    Part("conformance", 14, needs=_MOUNTS),
-    _benchmark("bench-release", 15, "bench-release", *_LINKS),
-    replace(_on_kind("kind-core", 22, "--level core --report {output}"), level="core"),
+    Part("slow", 25, needs=_MOUNTS),
+    Part("cluster-newest", 7, needs=_MOUNTS),
+    Part("cluster-oldest", 4, needs=_MOUNTS),
+    Part("upgrade-cluster", 6, "cluster-life PYTEST_ARGS='-k previous-release'", _MOUNTS),
+    Part("upgrade-plugins", 1, f"upgrades PYTEST_ARGS='-k {RELEASES[-1]}'", _MOUNTS),
+    Part("conformance", 10, needs=_MOUNTS),
+    _benchmark("bench-release", 25, "bench-release", *_LINKS),
+    replace(_on_kind("kind-core", 24, "--level core --report {output}"), level="core"),
 )
 """What every release runs, in this order."""
 
