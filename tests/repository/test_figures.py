@@ -64,6 +64,15 @@ def test_a_time_near_or_beyond_its_limit_gets_more_rounds_before_it_decides(ours
     assert (found["ok"], found["rounds"]) == (ok, len(ours))
 
 
+def test_the_rounds_of_a_comparison_with_a_release_grow_with_the_planned_ones():
+    def measurement(bench: Bench):
+        seconds = 10 if bench.build is EARLIER else 12.5
+        return [Row("a download", "s", tracked=True).median_of([seconds])]
+
+    _, found = decide(measurement, replace(BENCH, rounds=3), EARLIER)
+    assert (found.missed, len(found.our_values)) == (True, 15)
+
+
 def test_a_row_with_another_baseline_asks_for_only_two_more_rounds():
     row = Row("a download", "s", "one node", at_most=1.3)
     (found,) = decide(lambda _: [row.compare([14], [10])], BENCH, EARLIER)
