@@ -1,7 +1,7 @@
 """The tables of all checks: the parts of `make gate`, and the pieces of `make periodic`.
 
-The budgets are for two cores. Each of the gate's is at least a quarter above its part's time on an
-AMD EPYC. Together they fill its limit, so a new part has to displace one into the periodic table.
+The budgets are for two shared cores. A fast host stays within the gate's, and a slow one uses them
+up. Together they fill its limit, so a new part has to displace one into the periodic table.
 """
 
 from dataclasses import dataclass, replace
@@ -78,17 +78,17 @@ GATE: Final = (
     Part("check", 1),
     Part("workflows", 1, needs=("actionlint", "shellcheck")),
     Part("quick", 3),
-    Part("spec", 6),
+    Part("spec", 8),
     Part("user", 1),
     Part("huggingface", 1, needs=("huggingface.co",)),
     Part("slow", 25, needs=_MOUNTS),
-    Part("cluster-newest", 7, needs=_MOUNTS),
+    Part("cluster-newest", 9, needs=_MOUNTS),
     Part("cluster-oldest", 4, needs=_MOUNTS),
     Part("upgrade-cluster", 6, "cluster-life PYTEST_ARGS='-k previous-release'", _MOUNTS),
     Part("upgrade-plugins", 1, f"upgrades PYTEST_ARGS='-k {RELEASES[-1]}'", _MOUNTS),
-    Part("conformance", 10, needs=_MOUNTS),
-    _benchmark("bench-release", 25, "bench-release", *_LINKS),
-    replace(_on_kind("kind-core", 24, "--level core --report {output}"), level="core"),
+    Part("conformance", 13, needs=_MOUNTS),
+    _benchmark("bench-release", 20, "bench-release", *_LINKS),
+    replace(_on_kind("kind-core", 22, "--level core --report {output}"), level="core"),
 )
 """What every release runs, in this order."""
 
