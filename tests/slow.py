@@ -8,6 +8,7 @@ than about a third of a CPU second each.
 from typing import Final
 
 SLOW: Final = (
+    "tests/chart/test_chart.py::test_every_value_has_an_effect",
     "tests/emulator/hubs/test_hub_clients.py",
     "tests/emulator/hubs/test_modelscope_sdk.py",
     "tests/emulator/test_clock_service.py",
@@ -17,7 +18,6 @@ SLOW: Final = (
     "tests/emulator/test_kubelet_",
     "tests/emulator/test_node_lifecycle.py",
     "tests/emulator/test_pytest_plugin.py",
-    "tests/repository/test_chart.py::test_every_value_has_an_effect",
     "tests/repository/test_gate.py",
     "tests/repository/test_mutants.py::test_a_mutant_that_hangs",
     "tests/repository/test_mutants.py::test_only_a_mutant",

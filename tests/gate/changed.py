@@ -8,10 +8,14 @@ from typing import Final
 from spec_tests import rule_sources
 from tests.gate.parts import Part
 
-_MIRRORS: Final = {"gpustack_delivery": "tests/unit", "emulator": "tests/emulator"}
-"""For each package, the folder of tests that has the same subfolders."""
+_MIRRORS: Final = {
+    "gpustack_delivery": "tests/unit",
+    "emulator": "tests/emulator",
+    "chart": "tests/chart",
+}
+"""For each top folder, the folder of tests that has the same subfolders."""
 _CONVENTIONS: Final = "tests/repository"
-"""The tests of the layers, the chart and the manual, which any file can break."""
+"""The tests of the layers and the manual, which any file can break."""
 _SUITES: Final = (*_MIRRORS.values(), _CONVENTIONS)
 
 

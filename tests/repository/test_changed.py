@@ -17,6 +17,7 @@ _FILES = {
     ),
     "spec_tests/test_driver.py": '@pytest.mark.rule("NS-MNT-03")\ndef test_driver(): ...\n',
     "tests/unit/store/test_trees.py": "",
+    "tests/chart/test_chart.py": "",
     "tests/emulator/test_clock.py": "",
     "tests/cluster/test_delivery.py": "",
 }
@@ -48,7 +49,13 @@ _USE = "spec_tests/test_trees.py::test_use"
             "emulator/clock.py",
             {"quick": "tests/emulator tests/repository", "unit": "tests/emulator/test_clock.py"},
         ),
-        ("chart/templates/other.yaml", {"spec": "spec_tests/test_driver.py::test_driver"}),
+        (
+            "chart/templates/other.yaml",
+            {
+                "quick": "tests/chart tests/repository",
+                "spec": "spec_tests/test_driver.py::test_driver",
+            },
+        ),
         ("spec_tests/test_trees.py", {"spec": f"{_PUBLICATION} {_USE}"}),
     ],
 )

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from gpustack_delivery.net import tls_records
+from tests.chart.charts import DEFAULTS
 from tests.performance import contenders, xet
 from tests.performance.__main__ import FOR_A_RELEASE, MEASUREMENTS
 from tests.performance.bench import OURS, Bench, Disturbed
@@ -19,7 +20,6 @@ from tests.performance.rows import PREVIOUS, Row
 from tests.performance.scenarios import Scenario
 from tests.performance.verdicts import decide
 from tests.performance.xet_hub import XetHub
-from tests.repository.charts import DEFAULTS
 from tools import chart, figures, measure
 
 BENCH = Bench(Path(), rounds=1, scale=1, log=Mock(), host_network=Mock(), build=Build.of(ROOT))

@@ -3,7 +3,7 @@
 import re
 import tomllib
 
-from tests.repository.charts import DEFAULTS, ours
+from tests.chart.charts import DEFAULTS, ours
 from tests.repository.tree import ROOT
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from spec_tests.targets.cluster.kubectl import cluster_fault
+from tests.chart.charts import RELEASE, ours
 from tests.cluster.config import ClusterUnavailable, Config
 from tests.cluster.kind import KindCluster
-from tests.repository.charts import RELEASE, ours
 from tests.repository.tree import ROOT
 
 CONTROL_PLANE = {

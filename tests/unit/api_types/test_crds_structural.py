@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.repository.charts import ours
+from tests.chart.charts import ours
 
 _SCALARS: Final = {"string", "integer", "boolean", "number"}
 # https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions

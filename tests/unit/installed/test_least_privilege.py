@@ -1,6 +1,6 @@
 """chart/values-least-privilege.yaml delivers models with the permissions in the manual."""
 
-from tests.repository.charts import LEAST_PRIVILEGE, ours
+from tests.chart.charts import LEAST_PRIVILEGE, ours
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.fakes import secret_data
 from tests.unit.installed.installation import API, FILES, NAMESPACE, installed

@@ -15,7 +15,7 @@ from gpustack_delivery.cli.doctor.installation import check_objects
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.store.layout import CacheRoot
-from tests.repository.charts import ours
+from tests.chart.charts import ours
 from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.cli.team import RBAC, add_pod, add_prefetch
 from tests.unit.fakes import refusing_address

@@ -24,7 +24,7 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.causes import REPLACE_DAMAGED
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.store.layout import CacheRoot
-from tests.repository.charts import ours
+from tests.chart.charts import ours
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.cli.team import add_pod, add_prefetch
 from tests.unit.fakes import secret_data

@@ -11,8 +11,7 @@ import pytest
 import yaml
 
 from gpustack_delivery.decisions.settings import WARMUP_IMAGE
-from tests.clients import helm
-from tests.repository.charts import (
+from tests.chart.charts import (
     CHART,
     HELMS,
     MODE,
@@ -22,6 +21,7 @@ from tests.repository.charts import (
     ours,
     render_with_helm,
 )
+from tests.clients import helm
 
 # Valid Kubernetes names that a YAML parser might not read as strings.
 ODD_NAMES: Final = ("true", "null", "on", "e1")

@@ -13,8 +13,8 @@ from gpustack_delivery.node.process import options_of
 from gpustack_delivery.store.incoming.buffers import READER_PIECES
 from gpustack_delivery.store.workers import PIECE_BYTES
 from gpustack_delivery.terminal import Parser
-from tests.repository.charts import LARGE_NODES
-from tests.repository.test_chart_in_production import container, pod
+from tests.chart.charts import LARGE_NODES
+from tests.chart.test_chart_in_production import container, pod
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from gpustack_delivery.cli.doctor.installation import INSTALLED_WITH, KINDS
-from tests.repository.charts import CHART, DEFAULTS, LEAST_PRIVILEGE, ours
+from tests.chart.charts import CHART, DEFAULTS, LEAST_PRIVILEGE, ours
 from tests.repository.test_pages import anchors, exported
 from tests.repository.tree import ROOT
 
@@ -90,7 +90,7 @@ def test_a_disabled_worker_has_no_alerts() -> None:
 
 @pytest.mark.needs("promtool")
 def test_alerts_fire_only_when_they_should() -> None:
-    command = ["promtool", "test", "rules", str(ROOT / "tests/repository/alerts.yaml")]
+    command = ["promtool", "test", "rules", str(ROOT / "tests/chart/alerts.yaml")]
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stdout + done.stderr
 

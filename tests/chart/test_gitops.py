@@ -6,8 +6,8 @@ import subprocess
 import pytest
 import yaml
 
+from tests.chart.charts import CHART, NAMESPACE, RELEASE, VALUES, ours
 from tests.clients import helm
-from tests.repository.charts import CHART, NAMESPACE, RELEASE, VALUES, ours
 from tests.repository.test_recipes import examples, page
 
 

@@ -9,8 +9,8 @@ import pytest
 import yaml
 
 from emulator.chart import ChartError, given
+from tests.chart.charts import CHART, HELMS, SCHEMA, ours
 from tests.clients import helm
-from tests.repository.charts import CHART, HELMS, SCHEMA, ours
 
 TYPED: Final = """
 imagePullSecrets: [registry]

@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from gpustack_delivery.api_types.resources import Json
+from tests.chart.charts import CHART, NAMESPACE, RELEASE
 from tests.clients import helm
-from tests.repository.charts import CHART, NAMESPACE, RELEASE
 from tests.repository.tree import ROOT
 
 pytestmark = pytest.mark.needs("helm-4")

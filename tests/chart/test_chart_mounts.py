@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.repository.charts import HELMS, RELEASE, ours, render_with_helm
+from tests.chart.charts import HELMS, RELEASE, ours, render_with_helm
 
 _KUBELET: Final = "/data/k8s/kubelet"
 _PLUGINS: Final = f"DaemonSet {RELEASE}-model-manager"

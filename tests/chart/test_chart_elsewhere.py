@@ -8,8 +8,8 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from tests.repository.charts import CHART, HELMS, OWN_AFFINITY, RELEASE, VALUES, ours
-from tests.repository.test_chart_in_production import ENGINES, pod, run_helm, uninstall_jobs
+from tests.chart.charts import CHART, HELMS, OWN_AFFINITY, RELEASE, VALUES, ours
+from tests.chart.test_chart_in_production import ENGINES, pod, run_helm, uninstall_jobs
 
 SAFE_TO_EVICT: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 REQUIRED: Final = "requiredDuringSchedulingIgnoredDuringExecution"

@@ -7,7 +7,7 @@ from typing import Any, Final
 import pytest
 
 from gpustack_delivery.api_types.selector import Selector
-from tests.repository.charts import HELMS, POOLS, RELEASE, VALUES, ours, render_with_helm
+from tests.chart.charts import HELMS, POOLS, RELEASE, VALUES, ours, render_with_helm
 
 _DEFAULT: Final = f"DaemonSet {RELEASE}-model-manager"
 _LINUX: Final = {"kubernetes.io/os": "linux"}

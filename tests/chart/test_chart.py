@@ -9,7 +9,7 @@ import jsonschema
 import pytest
 
 from emulator.chart import ChartError
-from tests.repository.charts import (
+from tests.chart.charts import (
     DEFAULTS,
     MODE,
     RELEASE,

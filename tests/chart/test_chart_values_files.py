@@ -15,8 +15,8 @@ from gpustack_delivery.cli.processes.model_manager import add_arguments
 from gpustack_delivery.decisions.kept_settings import KeptSettings, StoredSettings, in_force
 from gpustack_delivery.decisions.settings import DOWNLOAD_CONCURRENCY
 from gpustack_delivery.terminal import Parser
-from tests.repository.charts import CHART, DEFAULTS, LARGE_NODES, LEAST_PRIVILEGE, MODE, RELEASE
-from tests.repository.test_chart_in_production import ENGINES, container, pod
+from tests.chart.charts import CHART, DEFAULTS, LARGE_NODES, LEAST_PRIVILEGE, MODE, RELEASE
+from tests.chart.test_chart_in_production import ENGINES, container, pod
 from tests.repository.tree import ROOT
 
 STREAMS: Final = DOWNLOAD_CONCURRENCY.seed_variable
