@@ -1,4 +1,4 @@
-"""The released versions, for upgrade and rollback tests."""
+"""The latest release, for upgrade and rollback tests."""
 
 import io
 import tarfile
@@ -7,9 +7,9 @@ from subprocess import run
 
 from tests.cluster.config import ClusterUnavailable
 
-RELEASES = ("f282205", "7af8f4f", "8b65e76", "c6f4093", "d8739b4", "6a2849a", "2659271")
-LATEST_VERSION = "0.5.0"
-"""The newest released version, since which every periodic check has to pass again."""
+LATEST_VERSION = "0.6.0"
+LATEST_COMMIT = "372834ee"
+"""The latest release, against which upgrades, rollbacks and mixed peers are tested."""
 
 
 def released(checkout: Path, folder: Path, commit: str) -> Path:

@@ -7,7 +7,6 @@ up. Together they fill its limit, so a new part has to displace one into the per
 from dataclasses import dataclass, replace
 from typing import Final
 
-from tests.cluster.releases import RELEASES
 
 GATE_MINUTES: Final = 120
 """The limit for `make gate` in a fresh clone."""
@@ -84,8 +83,8 @@ GATE: Final = (
     Part("slow", 25, needs=_MOUNTS),
     Part("cluster-newest", 9, needs=_MOUNTS),
     Part("cluster-oldest", 4, needs=_MOUNTS),
-    Part("upgrade-cluster", 6, "cluster-life PYTEST_ARGS='-k previous-release'", _MOUNTS),
-    Part("upgrade-plugins", 1, f"upgrades PYTEST_ARGS='-k {RELEASES[-1]}'", _MOUNTS),
+    Part("upgrade-cluster", 6, "cluster-life PYTEST_ARGS='-k an_upgrade_and_a_rollback'", _MOUNTS),
+    Part("upgrade-plugins", 1, "upgrades", _MOUNTS),
     Part("conformance", 13, needs=_MOUNTS),
     _benchmark("bench-release", 20, "bench-release", *_LINKS),
     replace(_on_kind("kind-core", 22, "--level core --report {output}"), level="core"),

@@ -30,7 +30,7 @@ from rich.table import Table
 from emulator.mounts import enter_private_namespace
 from gpustack_delivery.terminal import Parser, whole_number
 from tests.cluster.config import ClusterUnavailable
-from tests.cluster.releases import RELEASES
+from tests.cluster.releases import LATEST_COMMIT
 from tests.performance import (
     buckets,
     downloads,
@@ -182,7 +182,7 @@ def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, dict[
     parser.add_argument(
         "--previous",
         nargs="?",
-        const=RELEASES[-1],
+        const=LATEST_COMMIT,
         metavar="COMMIT",
         help="compare with the previous release or this commit, and not with other tools",
     )
@@ -190,7 +190,7 @@ def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, dict[
     parser.add_argument("--directory", type=_folder, help="put files here, not in memory")
     options = parser.parse_args(arguments)
     if options.release:
-        options.previous = options.previous or RELEASES[-1]
+        options.previous = options.previous or LATEST_COMMIT
         return options, FOR_A_RELEASE
     chosen = set()
     for word in options.only or [""]:

@@ -11,7 +11,7 @@ from tests.cluster.images import build
 from tests.cluster.life.test_doctor import Operator
 from tests.cluster.life.test_releases import remove_as_documented
 from tests.cluster.pods import hashes, pod, wait_for_more_reads, warnings
-from tests.cluster.releases import RELEASES, released
+from tests.cluster.releases import LATEST_COMMIT, released
 from tests.cluster.waiting import eventually
 
 _READ: Final = "while sha256sum /model/config.json; do sleep 1; done"
@@ -72,7 +72,7 @@ def test_a_node_changes_its_pool_under_a_running_pod(
 ) -> None:
     """Pools are added to the latest release, a node passes through them, and Helm rolls back."""
     cluster = empty_cluster
-    old = released(ROOT, tmp_path, RELEASES[-1])
+    old = released(ROOT, tmp_path, LATEST_COMMIT)
     old_images = build(cluster.config, old)
     cluster.load(old_images)
     install(cluster, old, old_images)

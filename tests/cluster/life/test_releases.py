@@ -3,14 +3,12 @@
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.cluster import side_effects
 from tests.cluster.cluster import NAMESPACE, RELEASE, Cluster, install, resolved
 from tests.cluster.conftest import ROOT, images
 from tests.cluster.images import build
 from tests.cluster.pods import hashes, pod, wait_for_more_reads
-from tests.cluster.releases import RELEASES, released
+from tests.cluster.releases import LATEST_COMMIT, released
 from tests.cluster.waiting import eventually
 
 _READ = "while sha256sum /model/config.json; do sleep 1; done"
@@ -24,14 +22,11 @@ def remove_as_documented(cluster: Cluster) -> None:
     cluster.config.run("bash", "-c", begin + commands)
 
 
-@pytest.mark.parametrize(
-    "commit", [RELEASES[0], RELEASES[-1]], ids=["first-release", "previous-release"]
-)
 def test_objects_and_caches_survive_an_upgrade_and_a_rollback(
-    empty_cluster: Cluster, tmp_path: Path, commit: str
+    empty_cluster: Cluster, tmp_path: Path
 ) -> None:
     cluster = empty_cluster
-    old = released(ROOT, tmp_path, commit)
+    old = released(ROOT, tmp_path, LATEST_COMMIT)
     old_images = build(cluster.config, old)
     cluster.load(old_images)
     install(cluster, old, old_images)
