@@ -12,8 +12,16 @@ _MIRRORS: Final = {
     "gpustack_delivery": "tests/unit",
     "emulator": "tests/emulator",
     "chart": "tests/chart",
+    "spec_tests": "tests/suite",
+    "conformance": "tests/suite",
+    "tests/mutants": "tests/suite",
+    "tools": "tests/tooling",
+    "tests/gate": "tests/tooling",
+    "tests/performance": "tests/tooling",
+    "tests/code_coverage": "tests/tooling",
+    ".github": "tests/tooling",
 }
-"""For each top folder, the folder of tests that has the same subfolders."""
+"""For each folder, the folder of its tests, which has the same subfolders or none."""
 _CONVENTIONS: Final = "tests/repository"
 """The tests of the layers and the manual, which any file can break."""
 _SUITES: Final = (*_MIRRORS.values(), _CONVENTIONS)
@@ -36,9 +44,11 @@ def _part(target: str, variable: str, tests: Iterable[str]) -> Part:
 
 
 def _mirrored(file: Path) -> Path:
-    """Return where a file of the product or the emulator would be among their tests."""
-    top, *rest = file.parts
-    return Path(_MIRRORS.get(top, top), *rest)
+    """Return where a file would be among its tests."""
+    for subject, tests in _MIRRORS.items():
+        if file.is_relative_to(subject):
+            return tests / file.relative_to(subject)
+    return file
 
 
 def _in_a_suite(path: Path) -> bool:

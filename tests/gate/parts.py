@@ -7,7 +7,6 @@ up. Together they fill its limit, so a new part has to displace one into the per
 from dataclasses import dataclass, replace
 from typing import Final
 
-
 GATE_MINUTES: Final = 120
 """The limit for `make gate` in a fresh clone."""
 SETUP_MINUTES: Final = 5

@@ -3,7 +3,7 @@
 tests/unit/host/test_hashing.py tests `_hashlib`,
 tests/unit/cli/test_command_line.py tests `_actions`,
 tests/emulator/test_clock.py tests `_waiters`, and
-tests/repository/test_cluster_runs.py tests `_split_scope`.
+tests/suite/test_cluster_runs.py tests `_split_scope`.
 """
 
 import ast

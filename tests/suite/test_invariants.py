@@ -11,8 +11,8 @@ from spec_tests.history import StoredWrite
 from spec_tests.invariants import violations
 from spec_tests.levels import LEVELS, level_of
 from spec_tests.targets.in_process import InProcess
-from tests.repository.test_suite import ALL, run, suite
 from tests.repository.tree import ROOT
+from tests.suite.test_suite import ALL, run, suite
 
 __all__ = ["suite"]
 

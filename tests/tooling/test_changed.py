@@ -20,6 +20,9 @@ _FILES = {
     "tests/chart/test_chart.py": "",
     "tests/emulator/test_clock.py": "",
     "tests/cluster/test_delivery.py": "",
+    "tests/chart/test_chart.py": "",
+    "tests/suite/test_verdicts.py": "",
+    "tests/tooling/test_changed.py": "",
 }
 _PUBLICATION = "spec_tests/test_trees.py::test_publication"
 _USE = "spec_tests/test_trees.py::test_use"

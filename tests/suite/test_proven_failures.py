@@ -7,8 +7,8 @@ import pytest
 from spec_tests.registry import load
 from spec_tests.report import results
 from spec_tests.report.merging import merge
-from tests.repository.test_suite import run, suite
-from tests.repository.test_verdicts import HEAD, verdicts
+from tests.suite.test_suite import run, suite
+from tests.suite.test_verdicts import HEAD, verdicts
 
 __all__ = ["suite"]
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.repository.test_as_in_a_pod import python
 from tests.repository.tree import ROOT
+from tests.suite.test_as_in_a_pod import python
 
 pytestmark = pytest.mark.needs("kernel-mounts")
 

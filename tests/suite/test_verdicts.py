@@ -26,8 +26,8 @@ from spec_tests.report.verdicts import TestResult as Result
 from spec_tests.report.writer import write
 from spec_tests.targets import Inapplicable
 from spec_tests.witness import Witness
-from tests.repository.test_suite import ALL, run, suite
 from tests.repository.tree import ROOT
+from tests.suite.test_suite import ALL, run, suite
 
 __all__ = ["suite"]
 

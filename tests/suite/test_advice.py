@@ -17,9 +17,9 @@ from spec_tests.report.verdicts import OTHER_PART
 from spec_tests.targets import EmulatorOnly, manifest
 from spec_tests.targets.real_time import refusal
 from spec_tests.warming import PrefetchWorld
-from tests.repository.test_report_pages import OTHER_LEVELS, document, report
-from tests.repository.test_suite import ALL, run, suite
 from tests.repository.tree import ROOT
+from tests.suite.test_report_pages import OTHER_LEVELS, document, report
+from tests.suite.test_suite import ALL, run, suite
 
 __all__ = ["suite"]
 

@@ -19,8 +19,8 @@ from spec_tests.targets.manifest import ImplementationManifest
 from spec_tests.targets.readiness import Readiness
 from spec_tests.targets.refusals import Refusals
 from spec_tests.targets.slow_settings import SlowSettings
-from tests.repository.test_suite import run, suite
-from tests.repository.test_verdicts import HEAD
+from tests.suite.test_suite import run, suite
+from tests.suite.test_verdicts import HEAD
 
 __all__ = ["suite"]
 
