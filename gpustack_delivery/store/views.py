@@ -8,11 +8,10 @@ files are reflinks or hard links where `sharing` allows that, and verified copie
 is checked before each mount, and is rebuilt if it differs from the tree's listing.
 
 The mounted folder is `views/<key>/published/<hex>/tree`. That path ends like the path of the
-tree itself, because the plugin, including earlier releases, reads the mounted digest from this
-suffix in the mount table.
+tree itself, because the plugin reads the mounted digest from this suffix in the mount table.
 
 Mounting the tree inside an otherwise empty layout would avoid the links and copies. But kubelet
-binds a `subPath` without the mounts below it, and earlier releases could not unmount nested mounts.
+binds a `subPath` without the mounts below it.
 
 `_building` has one lock per view, so that only one thread builds it. The view is built under a
 temporary name and then renamed, so a mount never sees an incomplete view.

@@ -195,13 +195,10 @@ class SharedSecret:
         try:
             # Keeps type and labels; the resourceVersion detects a concurrent replica.
             self._kube.update(SECRETS, {**secret, "data": self._encode(issued)["data"]})
-        except (
-            ForbiddenError,
-            InvalidError,
-        ):  # an older chart's RBAC rules, or an immutable Secret
+        except ForbiddenError, InvalidError:  # a missing right, or an immutable Secret
             _log.warning(
-                "the Secret %s cannot be updated, and its certificate lacks %s: upgrade the chart "
-                "with the image, or delete the Secret",
+                "the Secret %s cannot be updated, and its certificate lacks %s: let the worker "
+                "update it, or delete the Secret",
                 self._name,
                 ", ".join(missing),
             )

@@ -301,8 +301,7 @@ def token_service(http: Http, endpoint: NamedEndpoint, request: RoleRequest) -> 
     audience = "".join(endpoint.values("audience")[-1:])
     if request.kind is not SourceKind.S3:
         return Entra(http, url, audience, request)
-    # Google has no option of its own, because release 0.5.0 rejects the whole Setting for an option
-    # that it does not know.
+    # Google needs no option of its own, because its address or its audience identifies it.
     if _GOOGLE_STS.fullmatch(url) or _GOOGLE_PROVIDER.fullmatch(audience):
         return GoogleSts(http, url, audience, request)
     return AwsSts(http, url, audience, request)

@@ -14,6 +14,7 @@ from emulator.clock import ManualClock
 from emulator.contracts import Json, ListOptions, Target
 from emulator.errors import ApiError
 from emulator.faults import Refuse
+from emulator.node import NodeOptions
 
 
 def test_stop_removes_threads_and_folder() -> None:
@@ -149,6 +150,16 @@ def test_apply_takes_files_and_folders(tmp_path: Path) -> None:
             for obj in cluster.client.list("v1", "ConfigMap", namespace="late")
         ]
         assert "c" in listed
+
+
+def test_node_options_set_the_status_the_disk_and_the_kubelet_configuration() -> None:
+    options = NodeOptions({"nvidia.com/gpu": "8"}, 1 << 20, {"imageGCHighThresholdPercent": 70})
+    with Cluster() as cluster:
+        node = cluster.add_node("node-a", options=options)
+        status = cluster.client.get("v1", "Node", "node-a")["status"]
+        assert status["allocatable"]["nvidia.com/gpu"] == "8"
+        assert node.disk.usage(node.cache_root).total_bytes == 1 << 20
+        assert (node.configz() or {})["kubeletconfig"]["imageGCHighThresholdPercent"] == 70
 
 
 def test_removed_nodes_name_can_be_reused(cluster: Cluster) -> None:

@@ -63,7 +63,7 @@ def today(name: str, objects: dict[str, Any]) -> str:
 def test_listed_names_match_their_signatures(objects: dict[str, Any]) -> None:
     """Each name in docs/python.md exists, with exactly the parameters that are listed there.
 
-    Add a new parameter to that page, and never remove one.
+    Add a new parameter to that page. A removed one also needs its replacement in the changelog.
     """
     assert LISTED
     assert {name: today(name, objects) for name in LISTED} == LISTED

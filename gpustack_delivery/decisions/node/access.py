@@ -20,7 +20,7 @@ from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.authorization import MountGrant
 
-# `is_access_refusal` looks for this part, which plugins of earlier releases also send.
+# `is_access_refusal` looks for this part, which the latest release's plugins send too.
 REFUSAL_REMEDY: Final = (
     "let the artifact resolve at its hub, with a secretRef if the model is private, or ask an "
     "administrator to import the model on this node"

@@ -4,8 +4,8 @@ The contract's form has `artifact`, `artifactUID` and `manifestDigest`. The seco
 `artifactName` and an optional `manifestDigest`, so it can be written before the artifact exists.
 
 An unknown attribute is an error, except in a complete volume of the contract's form, where it
-causes only a warning. Earlier releases mounted such volumes, and their Pods must be able to mount
-again after a reboot.
+causes only a warning. A running Pod may have such a volume, and must be able to mount it again
+after a reboot.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

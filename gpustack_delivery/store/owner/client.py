@@ -65,8 +65,8 @@ class OwnerClient:
                 problem = str(error)
             except CacheInUseError:
                 problem = (
-                    f"{path} is locked by another command, or by a plugin that is of an earlier "
-                    "release or cannot be reached from here: run this in the plugin's Pod"
+                    f"{path} is locked by another command, or by a plugin that cannot be reached "
+                    "from here: run this in the plugin's Pod"
                 )
         raise HostError(problem)
 

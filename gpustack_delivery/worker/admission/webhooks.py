@@ -5,8 +5,8 @@ resource and operation. A review without a validation rule is denied, so that a 
 webhook does not look like a working check.
 
 `/mutate` changes Pods only with `--complete-volumes`. The other two Pod mutations have their own
-paths, `/claims` and `/placement`. If they were below `/mutate`, an older worker that still runs
-during an upgrade would admit the Pod unchanged, with a claim that does not exist.
+paths, `/claims` and `/placement`. A new mutation needs one too: below `/mutate`, a worker that
+does not know it, as during an upgrade, would admit the Pod unchanged.
 
 Lookups end before the webhook's timeout, so that the client sees our error message.
 """

@@ -113,7 +113,7 @@ def test_a_starting_plugin_gives_up_on_a_lock_that_stays(node, monkeypatch, hold
 
 
 def test_a_lock_whose_holder_takes_no_requests_is_respected(node, monkeypatch):
-    """A removal fails if an older plugin, which has no command socket, has locked the cache."""
+    """A removal fails if a plugin without a command socket has locked the cache."""
     digest = unused_model(node)
     node.stop()
     monkeypatch.setattr(layout, "LOCK_WAIT_SECONDS", 0.2)

@@ -150,7 +150,7 @@ def test_a_foreign_certificate_is_not_reissued(
 def test_a_secret_that_cannot_be_updated_is_served_as_it_is(refusal: KubeError) -> None:
     """If a host name cannot be added to the TLS Secret, the existing certificate is used.
 
-    This covers the RBAC rules of an older chart and an immutable Secret.
+    This covers a missing right and an immutable Secret.
     """
     kube = EmulatedKube()
     existing = shared(kube).read()

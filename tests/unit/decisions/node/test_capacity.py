@@ -96,6 +96,6 @@ def test_a_quantity_falls_back_to_the_default_without_a_filesystem_size() -> Non
 
 
 def test_a_disabled_signal_caps_nothing() -> None:
-    """A kubelet eviction threshold of 100% means disabled, and older workers pass it on."""
+    """A kubelet eviction threshold of 100% means that the signal is disabled."""
     disabled = KubeletThresholds("100%", "100%", 100)
     assert effective(Watermarks(80, 70), disabled, 100 * GIB).watermarks == Watermarks(80, 70)

@@ -137,7 +137,7 @@ def test_a_mistyped_attribute_is_refused_at_once_with_advice(
 
 
 def test_a_volume_with_an_extra_unknown_attribute_mounts_with_a_warning(node: NodeHarness) -> None:
-    """Earlier releases mounted such volumes, so they must not be refused now."""
+    """A running Pod may have such a volume, so it must not be refused."""
     digest = node.start_with_mount()
     whole = {"artifact": "qwen", "artifactUID": "uid-team-a-qwen", "manifestDigest": digest}
     assert node.publish("", "typo", attributes=whole | {"layuot": "Files"}) == ("OK", "")

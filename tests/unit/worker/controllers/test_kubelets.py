@@ -30,7 +30,9 @@ def test_a_kubelet_with_configz_permission_is_called_directly() -> None:
 @pytest.mark.parametrize(
     ("hard", "soft", "expected"),
     [
-        ("100%", None, "0%"),
+        ("100%", None, "100%"),
+        ("100%", "5%", "5%"),
+        ("20Gi", "100%", "20Gi"),
         ("10%", "25%", "25%"),
         ("10%", "5%", "10%"),
         ("10%", "100%", "10%"),

@@ -1,7 +1,7 @@
-"""ctypes bindings for libcrypto and libnettle, whose hash state can be saved and restored.
+"""ctypes bindings for libcrypto, whose hash state can be saved and restored.
 
-Both libraries keep a hash's state in a flat C structure, use the CPU's SHA instructions, and run
-without the GIL. This module declares those structures itself, so `find` accepts a library only if
+The library keeps a hash's state in a flat C structure, uses the CPU's SHA instructions, and runs
+without the GIL. This module declares that structure itself, so `find` accepts a library only if
 it passes a self-test against `hashlib`.
 """
 
@@ -75,7 +75,9 @@ class Libcrypto:
             bits = state.byte_count * 8
             self._context.bits_low = bits & 0xFFFFFFFF
             self._context.bits_high = bits >> 32
-            _load(self._context, state)
+            self._context.words[:] = state.words
+            self._context.block[: len(state.tail)] = state.tail
+            self._context.held = len(state.tail)
 
     def update(self, data: bytes | memoryview) -> None:
         """Add bytes."""
@@ -91,8 +93,10 @@ class Libcrypto:
 
     def save(self) -> HashState:
         """Return the intermediate state from which the hash can be resumed."""
-        bits = self._context.bits_high << 32 | self._context.bits_low
-        return _saved(self._algorithm, self._context, bits // 8)
+        context = self._context
+        bits = context.bits_high << 32 | context.bits_low
+        tail = bytes(context.block[: context.held])
+        return HashState(self._algorithm, tuple(context.words), bits // 8, tail)
 
 
 type HashFactory = Callable[[str, HashState | None], Libcrypto]
@@ -101,15 +105,14 @@ type HashFactory = Callable[[str, HashState | None], Libcrypto]
 
 def find(open_library: Open) -> HashFactory | None:
     """Return a factory for the first library that passes the self-test, or None."""
-    for kind in (Libcrypto,):
-        for name in kind.NAMES:
-            try:
-                make = partial(kind, open_library(name))
-                if all(_passes_self_test(make, algorithm) for algorithm in WORDS):
-                    log.debug("hashing by %s", name)
-                    return make
-            except (OSError, AttributeError, RuntimeError, ValueError) as error:
-                log.debug("library name=%s unusable: %s", name, error)
+    for name in Libcrypto.NAMES:
+        try:
+            make = partial(Libcrypto, open_library(name))
+            if all(_passes_self_test(make, algorithm) for algorithm in WORDS):
+                log.debug("hashing by %s", name)
+                return make
+        except (OSError, AttributeError, RuntimeError, ValueError) as error:
+            log.debug("library name=%s unusable: %s", name, error)
     return None
 
 
@@ -132,17 +135,6 @@ def _memory(data: bytes | memoryview) -> tuple[Any, ctypes.c_size_t]:
     if isinstance(data, bytes):
         return data, ctypes.c_size_t(len(data))
     return ctypes.byref(ctypes.c_char.from_buffer(data)), ctypes.c_size_t(data.nbytes)
-
-
-def _load(context: Any, state: HashState) -> None:
-    context.words[:] = state.words
-    context.block[: len(state.tail)] = state.tail
-    context.held = len(state.tail)
-
-
-def _saved(algorithm: str, context: Any, byte_count: int) -> HashState:
-    tail = bytes(context.block[: context.held])
-    return HashState(algorithm, tuple(context.words), byte_count, tail)
 
 
 def _check_result(result: int) -> None:
