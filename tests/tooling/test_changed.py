@@ -20,7 +20,6 @@ _FILES = {
     "tests/chart/test_chart.py": "",
     "tests/emulator/test_clock.py": "",
     "tests/cluster/test_delivery.py": "",
-    "tests/chart/test_chart.py": "",
     "tests/suite/test_verdicts.py": "",
     "tests/tooling/test_changed.py": "",
 }
@@ -59,7 +58,14 @@ _USE = "spec_tests/test_trees.py::test_use"
                 "spec": "spec_tests/test_driver.py::test_driver",
             },
         ),
-        ("spec_tests/test_trees.py", {"spec": f"{_PUBLICATION} {_USE}"}),
+        (
+            "spec_tests/test_trees.py",
+            {"quick": "tests/repository tests/suite", "spec": f"{_PUBLICATION} {_USE}"},
+        ),
+        (
+            "tests/gate/changed.py",
+            {"quick": "tests/repository tests/tooling", "unit": "tests/tooling/test_changed.py"},
+        ),
     ],
 )
 def test_a_change_chooses_its_tests(tmp_path: Path, files: str, expected: dict[str, str]) -> None:
