@@ -1,5 +1,6 @@
 """How peers and the worker find and reach a plugin's Pod."""
 
+import hmac
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
@@ -11,6 +12,15 @@ PEER_PORT_NAME: Final = "peer-sync"
 # The default port of the metrics and probes (NS-MET-01), and its path for progress (NS-MET-09).
 SECURE_PORT: Final = 32444
 DOWNLOADS_PATH: Final = "/model/downloads"
+
+
+def download_id(store_uid: str, digest: str) -> str:
+    """Return the name under which `DOWNLOADS_PATH` lists a node's download of a digest.
+
+    That route needs no credential, so it must neither reveal a digest nor confirm a guessed one.
+    The key is the UID of the node's NodeModelStore, whose readers see the digest in its status.
+    """
+    return hmac.new(store_uid.encode(), digest.encode(), "sha256").hexdigest()[:32]
 
 
 @dataclass(frozen=True, slots=True)

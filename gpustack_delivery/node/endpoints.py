@@ -3,10 +3,10 @@
     /metrics            the metrics in Prometheus' text format
     /readyz             200, or 503 with the reason while the plugin is starting or cut off
     /livez              200 while the process responds
-    /model/downloads    the live progress of each running download
+    /model/downloads    the bytes that each running download has received
 
-The certificate is self-signed and generated at startup. That is enough because callers only read
-numbers and send no secret.
+No route needs a credential, so none may identify a model, by its digest or by its size. The
+certificate is self-signed and generated at startup, since callers send no secret.
 """
 
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.api_types.plugin_pods import DOWNLOADS_PATH
+from gpustack_delivery.api_types.plugin_pods import DOWNLOADS_PATH, download_id
 from gpustack_delivery.httpd import Request, Response, Server, ServerLimits
 from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.node.attempt_state import AttemptProgress
@@ -30,7 +30,8 @@ class Endpoints(Server):
     Args:
         address: host and port to listen on; port 0 takes a free one.
         unready: returns why the plugin is not ready, or None.
-        running: returns the progress of each running download, sorted by digest.
+        running: returns the progress of each running download.
+        store_uid: returns the UID of the node's NodeModelStore, or None if it has none.
     """
 
     def __init__(
@@ -39,6 +40,7 @@ class Endpoints(Server):
         metrics: Metrics,
         unready: Callable[[], str | None],
         running: Callable[[], tuple[AttemptProgress, ...]],
+        store_uid: Callable[[], str | None],
     ) -> None:
         """Set up the HTTPS server and its paths; `start` opens the port.
 
@@ -52,6 +54,7 @@ class Endpoints(Server):
         self._metrics = metrics
         self._unready = unready
         self._running = running
+        self._store_uid = store_uid
         super().__init__(
             self._handle, name="endpoints", host=host, port=port, tls=context, limits=_LIMITS
         )
@@ -82,14 +85,11 @@ class Endpoints(Server):
 
         Rule: NS-MET-09.
         """
+        uid = self._store_uid()
         downloads = [
-            {
-                "digest": progress.digest,
-                "downloadedBytes": progress.downloaded_bytes,
-                "sizeBytes": progress.size_bytes or 0,
-                "source": progress.source.value,
-            }
+            {"id": download_id(uid, progress.digest), "downloadedBytes": progress.downloaded_bytes}
             for progress in self._running()
+            if uid
         ]
         body = msgspec.json.encode({"downloads": downloads})
         return Response(200, [("Content-Type", "application/json")], body)

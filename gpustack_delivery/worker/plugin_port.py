@@ -1,7 +1,8 @@
 """The client of a plugin's `/model/downloads` endpoint.
 
-The contract says that the plugin's certificate is self-signed and that any Pod may read the
-response. The client therefore verifies no certificate, sends no credential and uses no proxy.
+The request holds neither a credential nor a digest, and the response only raises a displayed count
+of bytes. The client therefore does not verify the plugin's self-signed certificate. It uses no
+proxy.
 """
 
 import http.client

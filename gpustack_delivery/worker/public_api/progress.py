@@ -13,7 +13,7 @@ import msgspec
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
-from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPod
+from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPod, download_id
 from gpustack_delivery.api_types.resources import (
     GROUP,
     MODEL_ARTIFACTS,
@@ -165,6 +165,10 @@ class ProgressApi:
 
         Rules: VW-PRG-02, NS-MET-09.
         """
+        store = self._stores.get(plugin.node)
+        if store is None:
+            return None
+        wanted = download_id(store.metadata.uid, digest)
         try:
             raw = self._plugins.read(
                 plugin.address, plugin.secure_port, timeout_seconds=LIVE_SECONDS
@@ -174,7 +178,7 @@ class ProgressApi:
             _log.info("no live reading of a download: %s", error)
             return None
         for download in downloads:
-            if download.digest == digest:
+            if download.id == wanted:
                 return download.downloadedBytes
         return None
 
@@ -182,7 +186,7 @@ class ProgressApi:
 class _Download(msgspec.Struct):
     """One running download, in its wire format."""
 
-    digest: str
+    id: str
     downloadedBytes: int = 0  # noqa: N815 - the wire's name
 
 

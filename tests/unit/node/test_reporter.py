@@ -5,6 +5,7 @@ import threading
 
 import pytest
 
+from gpustack_delivery.api_types.plugin_pods import download_id
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
 from gpustack_delivery.errors import ConfigurationError, ConflictError
 from gpustack_delivery.node import report_trigger
@@ -79,17 +80,17 @@ def test_a_spec_change_applies_without_a_restart(node: NodeHarness) -> None:
 
 
 def test_running_downloads_are_served_live(node: NodeHarness) -> None:
-    """/model/downloads lists the progress of running downloads, and refuses POST."""
+    """/model/downloads lists running downloads without their digests or sizes, and refuses POST."""
     digest = node.add_artifact(files={"weights": b"x" * 1000})
     node.hub.gate.clear()
     start_serving(node)
     assert node.https("/model/downloads") == (200, b'{"downloads":[]}')
     eventually(lambda: node.publish(digest)[0] == "ABORTED")
-    expected = (
-        f'{{"downloads":[{{"digest":"{digest}","downloadedBytes":500,'
-        f'"sizeBytes":1000,"source":"Hub"}}]}}'
-    )
+    name = download_id(node.kube.stored(NODE_MODEL_STORES, NODE)["metadata"]["uid"], digest)
+    expected = f'{{"downloads":[{{"id":"{name}","downloadedBytes":500}}]}}'
     eventually(lambda: node.https("/model/downloads")[1].decode() == expected)
+    for path in ("/model/downloads", "/metrics", "/readyz", "/livez"):
+        assert digest[7:19] not in node.https(path)[1].decode()
     assert node.https("/model/downloads", "POST")[0] == 405
     assert node.https("/nowhere")[0] == 404
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from emulator.idle import wait_until_idle
+from gpustack_delivery.api_types.plugin_pods import download_id
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.httpd import Request, Response, Server
@@ -67,9 +68,10 @@ def artifact() -> Json:
     return {"metadata": metadata, "spec": {"source": source}, "status": {"resolved": resolved}}
 
 
-def downloads(amount: int, digest: str = DIGEST) -> Json:
-    """Return a plugin's progress response, with `amount` of 1000 bytes downloaded."""
-    return {"downloads": [{"digest": digest, "downloadedBytes": amount, "sizeBytes": 1000}]}
+def downloads(number: int, amount: int, digest: str = DIGEST) -> Json:
+    """Return the progress response of a node's plugin that has downloaded `amount` bytes."""
+    name = download_id(f"uid-node-{number:03d}", digest)
+    return {"downloads": [{"id": name, "downloadedBytes": amount}]}
 
 
 def add_node(kube: EmulatedKube, number: int, downloaded: int, *, ready: bool = True) -> None:
@@ -108,7 +110,7 @@ def test_at_most_64_nodes_are_queried_16_at_once() -> None:
     kube = EmulatedKube()
     for number in range(80):
         add_node(kube, number, 10)
-    plugins = FakePlugins({f"node-{number:03d}": downloads(20) for number in range(2, 80)})
+    plugins = FakePlugins({f"node-{number:03d}": downloads(number, 20) for number in range(2, 80)})
     plugins.gate.clear()
     with progress_api(kube, plugins) as found, ThreadPoolExecutor(1) as pool:
         request = pool.submit(found.progress, "team-a", "model")
@@ -129,20 +131,21 @@ def test_at_most_64_nodes_are_queried_16_at_once() -> None:
 
 def test_stale_or_invalid_readings_are_ignored() -> None:
     kube = EmulatedKube()
-    for number in range(5):
+    for number in range(6):
         add_node(kube, number, 500, ready=number != 4)
     responses = {
-        "node-000": downloads(100),
-        "node-001": downloads(900, "sha256:" + "34" * 32),
+        "node-000": downloads(0, 100),
+        "node-001": downloads(1, 900, "sha256:" + "34" * 32),
         "node-002": b"<html>",
         "node-003": {"downloads": [{"downloadedBytes": 900}]},
-        "node-004": downloads(900),
+        "node-004": downloads(4, 900),
+        "node-005": downloads(0, 900),
     }
     plugins = FakePlugins(responses)
     with progress_api(kube, plugins) as found:
         response = found.progress("team-a", "model")
     assert response["live"] == 1
-    assert response["downloadingBytes"] == 5 * 500
+    assert response["downloadingBytes"] == 6 * 500
     assert "node-004" not in plugins.queried
 
 
