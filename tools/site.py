@@ -4,6 +4,7 @@
 
 The site mirrors the checkout: docs/alerts.md is docs/alerts.html. docs/index.md is its navigation.
 Source files that pages link to become highlighted pages; see `tools.site_sources`.
+The stored conformance reports become HTML pages, in place of their Markdown ones.
 """
 
 import html
@@ -22,12 +23,14 @@ from urllib.parse import unquote, urlsplit
 import yaml
 
 from gpustack_delivery.version import build_version
+from spec_tests.registry import load
+from spec_tests.report import pages, submitted
 from tools import site_sources
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 _DOCS: Final = ROOT / "docs"
 _THEME: Final = Path(__file__).with_name("theme")
-_ENTRY: Final = re.compile(r"(?m)^(?:\||-) \[([^]]+)\]\(([^)#]+\.(?:md|html))\)")
+_ENTRY: Final = re.compile(r"(?m)^(?:\||-) \[([^]]+)\]\(([^)#]+\.md)\)")
 _LOCAL_LINK: Final = re.compile(r"(?<=\]\()(?![a-z]+:)[^)#\s]+")
 _LIST_ITEM: Final = re.compile(r"(-|\d+\.) ")
 
@@ -40,14 +43,16 @@ def build(site: Path) -> None:
         config = Path(scratch, "mkdocs.yml")
         shutil.copytree(_DOCS, source / "docs")
         shutil.copytree(_THEME / "assets", source / "assets")
-        for page in (*ROOT.glob("*.md"), *_DOCS.rglob("*.md"), *ROOT.glob("conformance/*/*.md")):
-            text = _LOCAL_LINK.sub(partial(_to_source_page, page, linked), page.read_text("utf-8"))
+        for page, markdown in _markdown().items():
+            text = _LOCAL_LINK.sub(partial(_on_site, page, linked), markdown)
             copy = source / page.relative_to(ROOT)
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_text("\n".join(_reindented(text)), "utf-8")
-        for report in source.rglob("*.html"):
-            text = report.read_text("utf-8")
-            report.write_text(re.sub(r'(href="\.[^"]*)\.md\b', r"\1.html", text), "utf-8")
+        for page, text in _reports().items():
+            copy = source / page.relative_to(ROOT)
+            copy.unlink()
+            with_links = re.sub(r'(href="\.[^"]*)\.md\b', r"\1.html", text)
+            copy.with_suffix(".html").write_text(with_links, "utf-8")
         own = {"nav": _navigation(), "copyright": f"gpustack-delivery {build_version()}"}
         config.write_text((_THEME / "config.yaml").read_text("utf-8") + yaml.safe_dump(own))
         command = [sys.executable, "-m", "zensical", "build", "--config-file", str(config)]
@@ -65,9 +70,26 @@ def build(site: Path) -> None:
         )
 
 
-def _to_source_page(page: Path, linked: set[Path], link: re.Match[str]) -> str:
-    """Point a link to a source file or folder at its page on the site, and add it to `linked`."""
+def _markdown() -> dict[Path, str]:
+    """Return the text of every page, with the rules' links leading to single functions."""
+    files = (*ROOT.glob("*.md"), *_DOCS.rglob("*.md"), *ROOT.glob("conformance/*/*.md"))
+    rules = pages.render(ROOT, load(), pages.kept_verdicts(_DOCS), to_functions=True)
+    texts = {file: file.read_text("utf-8") for file in files}
+    return texts | {_DOCS / "rules" / name: text for name, text in rules.items()}
+
+
+@cache
+def _reports() -> dict[Path, str]:
+    """Return the HTML of the stored reports, by the Markdown page that each replaces."""
+    made = submitted.html_pages(submitted.read(_DOCS), load())
+    return {_DOCS / name: text for name, text in made.items()}
+
+
+def _on_site(page: Path, linked: set[Path], link: re.Match[str]) -> str:
+    """Point a link at its target on the site; add a source file or folder to `linked`."""
     file = (page.parent / link[0]).resolve()
+    if file in _reports():
+        return f"{link[0].removesuffix('.md')}.html"
     if file.suffix == ".md" or file.is_relative_to(_DOCS) or not file.exists():
         return link[0]
     linked.add(file)
@@ -114,7 +136,9 @@ def _entries(index: Path, text: str) -> Iterator[dict[str, Any]]:
     for title, link in _ENTRY.findall(text):
         page = (index.parent / link).resolve()
         name = page.relative_to(ROOT).as_posix()
-        if page.name == "index.md":
+        if page in _reports():
+            yield {title: f"{name.removesuffix('.md')}.html"}
+        elif page.name == "index.md":
             yield {title: [name, *_entries(page, page.read_text("utf-8"))]}
         else:
             yield {title: name}

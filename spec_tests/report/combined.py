@@ -33,8 +33,8 @@ class Report:
 
     document: Mapping[str, Any]
     run: SuiteRun
-    file: str = ""
-    """The name of its HTML page among the stored reports, or "" if it is not stored."""
+    stem: str = ""
+    """Its name among the stored reports, or "" if it is not stored."""
 
     @cached_property
     def levels(self) -> Mapping[str, LevelResult]:

@@ -40,10 +40,10 @@ def read_run(document: Document) -> SuiteRun:
         )
         for rule in document["rules"]
     )
-    made = document.get("run", {})  # the reports of the first releases have none
+    made = document["run"]
     expected = made.get("expected-failures", {})
     breaches = expected_breaches({each.rule.id: list(each.tests) for each in rules}, expected)
-    return SuiteRun(rules, tuple(breaches), made.get("complete", True), expected)
+    return SuiteRun(rules, tuple(breaches), made["complete"], expected)
 
 
 def _test(rule: str, test: Document) -> TestResult:

@@ -1,4 +1,4 @@
-"""Generates docs/rules, the stored reports' pages and the tables in docs/.
+"""Generates docs/rules, the stored reports' Markdown pages and the tables in docs/.
 
     python -m spec_tests.report.pages docs
 
@@ -35,7 +35,7 @@ TITLES: Final[Mapping[str, str]] = {
 
 _ROOT: Final = Path(__file__).resolve().parents[2]
 _REPORT: Final = Path("build/spec-report/in-process/report.json")
-_VERDICTS: Final = "verdicts.json"
+_VERDICTS: Final = "rules/verdicts.json"
 _NOTE: Final = "<!-- Made by `make docs` from spec_tests/rules; an edit here is lost. -->\n"
 
 
@@ -45,8 +45,15 @@ def read_verdicts(report: Path) -> dict[str, str]:
     return {rule["id"]: rule["verdict"] for rule in document["rules"]}
 
 
-def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> dict[str, str]:
-    """Return the content of every generated page, by its path from docs/rules."""
+def render(
+    root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str], *, to_functions: bool = False
+) -> dict[str, str]:
+    """Return the content of every page of docs/rules, by its name.
+
+    Args:
+        to_functions: whether links lead to functions, which only the site can show. The committed
+            pages link to files, so that renaming a function or adding a test leaves them alone.
+    """
     implemented = implementations(root)
     tested = marked_tests(root)
     reports = submitted.read(root / "docs")
@@ -59,11 +66,22 @@ def render(root: Path, registry: RuleCatalogue, verdicts: Mapping[str, str]) -> 
             if rule.section != section:
                 section = rule.section
                 parts.append(f"## {section.replace('-', ' ').capitalize()}\n")
-            badges = _badges(rule, verdicts, reports)
-            links = _links(rule, implemented.get(rule.id, []), tested.get(rule.id, []))
-            parts.append(_rule(rule, badges, links))
+            code, tests = implemented.get(rule.id, []), tested.get(rule.id, [])
+            if not to_functions:
+                code, tests = _files_of(code), _files_of(tests)
+            parts.append(_rule(rule, _badges(rule, verdicts, reports), _links(rule, code, tests)))
         pages[f"{page}.md"] = "\n".join(parts)
-    return pages | {f"../{path}": text for path, text in submitted.pages(reports, registry).items()}
+    return pages
+
+
+def kept_verdicts(docs: Path) -> dict[str, str]:
+    """Return the verdicts that the committed pages show, by rule identifier."""
+    kept: dict[str, str] = json.loads((docs / _VERDICTS).read_text(encoding="utf-8"))
+    return kept
+
+
+def _files_of(places: Iterable[Place]) -> list[Place]:
+    return [Place(path) for path in sorted({place.path for place in places})]
 
 
 def _legend(reports: Sequence[submitted.SubmittedReport]) -> str:
@@ -105,26 +123,28 @@ def _badges(
     verdict = verdicts.get(rule.id, "untested")
     yield f'<span class="{verdict}">in-process: **{verdict}**</span>'
     for report in reports:
-        if report.document.get("levels", {}).get(level_of(rule.id)) == "not claimed":
+        if report.document["levels"].get(level_of(rule.id)) == "not claimed":
             continue
         for found in report.document["rules"]:
             if found["id"] == rule.id:
                 verdict = Verdict(found["verdict"])
-                link = f"[{report.label}: **{verdict}**](../{report.html}#{rule.id})"
+                link = f"[{report.label}: **{verdict}**](../{report.page}#{rule.id})"
                 yield f'<span class="{verdict}">{link}</span>'
 
 
 def _links(rule: Rule, code: Sequence[Place], tests: Sequence[Place]) -> Iterator[str]:
     """Yield the items of a rule's footer: its links, its level and where it can be observed.
 
-    Links to tests are numbered, because the tests' names are long.
+    Links to test functions are numbered, because their names are long.
     """
     yield f"[Contract]({contract(rule)})"
     if code:
         yield "Code: " + ", ".join(_link(f"`{_label(place)}`", place) for place in code)
     if tests:
-        numbered = (_link(f"test&nbsp;{number}", place) for number, place in enumerate(tests, 1))
-        yield ", ".join(numbered)
+        yield "Tests: " + ", ".join(
+            _link(f"test&nbsp;{number}" if place.function else f"`{_label(place)}`", place)
+            for number, place in enumerate(tests, 1)
+        )
     yield f"level {level_of(rule.id)}"
     seen = f"seen at {', '.join(rule.seen)}"
     if rule.clock:
@@ -143,12 +163,9 @@ def _label(place: Place) -> str:
 
 
 def _link(text: str, place: Place) -> str:
-    """Return a Markdown link from docs/rules to a source file, or to a function in it.
-
-    The site has an anchor for each function; a git host only opens the file.
-    """
+    """Return a Markdown link from docs/rules to a source file, or to a function in it."""
     if not place.function:
-        return f'[{text}](../../{place.path} "{place.path}")'
+        return f"[{text}](../../{place.path})"
     return f'[{text}](../../{place.path}#{place.function} "{place.path}: {place.function}")'
 
 
@@ -159,7 +176,7 @@ def _index(registry: RuleCatalogue, verdicts: Mapping[str, str]) -> str:
         _NOTE,
         "The *contract* is the model delivery that gpustack-operator documents. These pages "
         "restate it as rules that can be tested from outside. Each rule links to its section of "
-        "the contract, to the functions that enforce it in our implementation, and to its tests.\n",
+        "the contract, to the code that enforces it in our implementation, and to its tests.\n",
         "The table counts the [verdicts](../conformance-reports.md#verdicts) for our "
         "implementation on the target `in-process`. "
         f"[All stored reports](../{submitted.COMPARISON}) are shown side by side on a page of "
@@ -197,16 +214,20 @@ def main(arguments: Sequence[str]) -> int:
         parser.error(str(error))
     folder = Path(docs) / "rules"
     folder.mkdir(parents=True, exist_ok=True)
-    kept = folder / _VERDICTS
+    kept = folder.parent / _VERDICTS
     report = _ROOT / _REPORT
     verdicts = {}
     if report.exists():
         verdicts = read_verdicts(report)
     elif kept.exists():
-        verdicts = json.loads(kept.read_text(encoding="utf-8"))
+        verdicts = kept_verdicts(folder.parent)
     kept.write_text(json.dumps(verdicts, indent=1) + "\n", encoding="utf-8")
-    for name, content in render(_ROOT, load(), verdicts).items():
+    registry = load()
+    for name, content in render(_ROOT, registry, verdicts).items():
         (folder / name).write_text(content, encoding="utf-8")
+    (folder.parent / submitted.FOLDER).mkdir(parents=True, exist_ok=True)
+    for name, content in submitted.markdown_pages(reports, registry).items():
+        (folder.parent / name).write_text(content, encoding="utf-8")
     recorded = folder.parent / "recordings.md"
     page = recordings.fill(_ROOT, recorded.read_text(encoding="utf-8"))
     recorded.write_text(page, encoding="utf-8")

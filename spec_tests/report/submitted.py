@@ -2,6 +2,8 @@
 
 A stored report is a statement about the implementation and the suite that it names. What is shown
 of it comes from the report, so it stays the same when the tests or the programs change.
+
+The repository has each page as Markdown, and the site builds an HTML page in its place.
 """
 
 import html
@@ -21,7 +23,7 @@ from spec_tests.report.summary import RESULTS, ReportedRule, by_omission, counte
 
 FOLDER: Final = Path("conformance/reports")
 """The folder of the stored reports, relative to docs."""
-COMPARISON: Final = "conformance/comparison.html"
+COMPARISON: Final = "conformance/comparison.md"
 """The page that shows all stored reports side by side, relative to docs."""
 _OURS: Final = "gpustack-delivery"
 
@@ -61,11 +63,6 @@ class SubmittedReport:
         return f"{FOLDER}/{self.stem}.md"
 
     @property
-    def html(self) -> str:
-        """Return the path of its HTML page. On the site, STEM.html is its Markdown page."""
-        return f"{FOLDER}/{self.stem}-report.html"
-
-    @property
     def suite(self) -> str:
         """Return the version and the commit of the suite that made it."""
         return _plain(suite_name(self.document))
@@ -73,9 +70,9 @@ class SubmittedReport:
     @property
     def made(self) -> str:
         """Return the run's date and suite version, noting a partial run and any repeated parts."""
-        run = self.document.get("run", {})  # the reports of the first releases have none
-        made = f"{_plain(run.get('date', '')[:10]) or 'date unknown'}, {self.suite}"
-        if run.get("complete") is False:
+        run = self.document["run"]
+        made = f"{_plain(run['date'][:10])}, {self.suite}"
+        if not run["complete"]:
             made += "; only a part of the suite ran"
         if run.get("repeated"):
             made += f"; repeated: {_plain(', '.join(run['repeated']))}"
@@ -83,7 +80,7 @@ class SubmittedReport:
 
     def parsed(self) -> Report:
         """Return the report in the form from which its pages are made."""
-        return Report(self.document, read_run(self.document), Path(self.html).name)
+        return Report(self.document, read_run(self.document), self.stem)
 
 
 def read(docs: Path) -> list[SubmittedReport]:
@@ -95,9 +92,7 @@ def read(docs: Path) -> list[SubmittedReport]:
     found = []
     for file in sorted((docs / FOLDER).glob("*.json")):
         document = json.loads(file.read_text(encoding="utf-8"))
-        suite = document["suite"]
-        # The reports of the first releases have neither a fingerprint nor a checksum.
-        if "tests" in suite and document.get(origin.CHECKSUM) != origin.checksum(document):
+        if document.get(origin.CHECKSUM) != origin.checksum(document):
             raise EditedReport(
                 f"{FOLDER}/{file.name} was edited: restore it, or run the suite again"
             )
@@ -112,15 +107,14 @@ def table(reports: Sequence[SubmittedReport]) -> Iterator[str]:
         return
     yield "| implementation, target | run | claimed levels | rules |"
     yield "| --- | --- | --- | --- |"
-    stored = {Path(report.html).name: report for report in reports}
+    stored = {report.stem: report for report in reports}
     for combined in combine(report.parsed() for report in reports):
         if combined.has_several:
             link = f"**[{_plain(combined.name)}, all targets]({COMPARISON})**"
             yield _table_row(link, f"the next {len(combined.reports)} rows together", combined)
         for parsed in combined.reports:
-            report = stored[parsed.file]
-            link = f"[{report.name}]({report.html}) ([as text]({report.page}))"
-            yield _table_row(link, report.made, Combined([parsed]))
+            report = stored[parsed.stem]
+            yield _table_row(f"[{report.name}]({report.page})", report.made, Combined([parsed]))
 
 
 def _table_row(link: str, run: str, combined: Combined) -> str:
@@ -134,24 +128,47 @@ def _table_row(link: str, run: str, combined: Combined) -> str:
     return _line(link, run, "; ".join(results), counted(combined.verdicts.values()))
 
 
-def pages(reports: Sequence[SubmittedReport], registry: RuleCatalogue) -> dict[str, str]:
-    """Return each report as Markdown and as HTML, and their comparison, by path from docs."""
-    stored = {Path(report.html).name: report for report in reports}
+def markdown_pages(reports: Sequence[SubmittedReport], registry: RuleCatalogue) -> dict[str, str]:
+    """Return each report and their comparison as Markdown, by the page's path from docs."""
+    stored = {report.stem: report for report in reports}
+    implementations = combine(report.parsed() for report in reports)
+    made = {COMPARISON: _comparison(implementations)}
+    for combined in implementations:
+        for parsed in combined.reports:
+            report = stored[parsed.stem]
+            made[report.page] = _page(report, combined, registry)
+    return made
+
+
+def html_pages(reports: Sequence[SubmittedReport], registry: RuleCatalogue) -> dict[str, str]:
+    """Return the HTML that the site shows for each of the `markdown_pages`, by the same paths."""
+    stored = {report.stem: report for report in reports}
     columns = [report.parsed() for report in reports]
-    made = {COMPARISON: side_by_side(columns, registry, "../rules") + "\n"}
+    made = {COMPARISON: side_by_side(columns, registry, "../rules")}
     for combined in combine(columns):
         for parsed in combined.reports:
-            report = stored[parsed.file]
-            made[report.page] = _page(report, combined, registry)
             page = as_html(parsed, "../../rules", f"../../{COMPARISON}", combined)
-            made[report.html] = page + "\n"
+            made[stored[parsed.stem].page] = page
     return made
+
+
+def _comparison(implementations: Sequence[Combined]) -> str:
+    lines = [
+        "# Reports side by side",
+        "",
+        "<!-- Made by `make docs` from the stored reports; an edit here is lost. -->",
+        "",
+        "[The rules' pages](../rules/index.md) show each rule's verdicts in all of these reports.",
+    ]
+    for combined in implementations:
+        lines += ["", f"## {_plain(combined.name)}", "", *_levels(combined, "reports/")]
+    return "\n".join(lines) + "\n"
 
 
 def _page(report: SubmittedReport, combined: Combined, registry: RuleCatalogue) -> str:
     """Return a report as a Markdown page that links each rule to docs/rules."""
     document = report.document
-    run = document.get("run", {})
+    run = document["run"]
     parsed = report.parsed()
     lines = [
         f"# {report.name}",
@@ -169,7 +186,7 @@ def _page(report: SubmittedReport, combined: Combined, registry: RuleCatalogue) 
         f"- Made: {report.made}",
         f"- Specification: {_plain(document['suite']['specification'])}",
         f"- Features: {_plain(', '.join(document['target']['features'])) or 'none'}",
-        f"- [HTML]({report.stem}-report.html), [the tests and the evidence]({report.stem}.json)",
+        f"- [The tests and the evidence]({report.stem}.json)",
     ]
     if parsed.clock:
         lines.append(f"- Clock: {parsed.clock}")
@@ -185,17 +202,17 @@ def _page(report: SubmittedReport, combined: Combined, registry: RuleCatalogue) 
         "| --- | --- | --- | --- |",
     ]
     lines += [_row(rule, registry) for rule in document["rules"]]
-    lines += ["", "## Command", "", _plain(run.get("command", "unknown"))]
+    lines += ["", "## Command", "", _plain(run["command"])]
     return "\n".join(lines) + "\n"
 
 
-def _levels(combined: Combined) -> Iterator[str]:
+def _levels(combined: Combined, folder: str = "") -> Iterator[str]:
     """Yield an implementation's headline, and a table of its levels on each target."""
     yield f"**{combined.headline}.**"
     if combined.has_several:
         yield _plain(combined.summary)
     yield ""
-    targets = [f"[{_plain(report.kind)}]({report.file})" for report in combined.reports]
+    targets = [f"[{_plain(report.kind)}]({folder}{report.stem}.md)" for report in combined.reports]
     yield _line("level", *targets)
     yield _line("---", *("---" for _ in targets))
     for name in combined.levels:

@@ -58,8 +58,8 @@ def by_level(rules: Sequence[ReportedRule]) -> Mapping[str, LevelResult]:
 
 
 def stated_levels(document: Mapping[str, Any]) -> Mapping[str, LevelResult]:
-    """Return each level's result as a report.json records it, or computed if it records none."""
-    stated = document.get("levels", {})  # the reports of the first releases have none
+    """Return each level's result as a report.json records it, unless the level is newer."""
+    stated = document["levels"]
     return {
         name: replace(level, word=stated.get(name, level.word))
         for name, level in by_level(document["rules"]).items()

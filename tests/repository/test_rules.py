@@ -1,7 +1,6 @@
 """Every rule is implemented and tested, and the generated docs are current."""
 
 import ast
-import json
 import re
 import shutil
 import subprocess
@@ -114,10 +113,11 @@ def _git(git: str, *arguments: str) -> str:
 
 
 def test_the_generated_pages_of_rules_and_reports_are_current() -> None:
-    folder = ROOT / "docs" / "rules"
-    verdicts = json.loads((folder / "verdicts.json").read_text(encoding="utf-8"))
-    for name, content in pages.render(ROOT, REGISTRY, verdicts).items():
-        assert (folder / name).read_text(encoding="utf-8") == content, f"{name}: run make docs"
+    docs = ROOT / "docs"
+    rules = pages.render(ROOT, REGISTRY, pages.kept_verdicts(docs))
+    made = {f"rules/{name}": content for name, content in rules.items()}
+    for name, content in (made | submitted.markdown_pages(submitted.read(docs), REGISTRY)).items():
+        assert (docs / name).read_text(encoding="utf-8") == content, f"{name}: run make docs"
     recorded = (ROOT / "docs" / "recordings.md").read_text(encoding="utf-8")
     assert recordings.fill(ROOT, recorded) == recorded, "recordings.md: run make docs"
     conformance = (ROOT / "docs" / "conformance.md").read_text(encoding="utf-8")
@@ -125,6 +125,28 @@ def test_the_generated_pages_of_rules_and_reports_are_current() -> None:
     assert recordings.between_marks(conformance, table) == conformance, (
         "conformance.md: run make docs"
     )
+
+
+def test_the_rules_pages_change_only_with_what_they_say(tmp_path: Path) -> None:
+    """Moved lines, a renamed function and a further test change nothing. Another file does."""
+    test = '@pytest.mark.rule("NS-GC-01")\ndef test_{}(): ...\n'
+
+    def rendered(checkout: str, module: str, code: str, tests: str) -> dict[str, str]:
+        files = {f"gpustack_delivery/{module}.py": code, "spec_tests/test_a.py": tests}
+        for name, text in files.items():
+            (tmp_path / checkout / name).parent.mkdir(parents=True)
+            (tmp_path / checkout / name).write_text(text, encoding="utf-8")
+        return pages.render(tmp_path / checkout, REGISTRY, {"NS-GC-01": "passed"})
+
+    before = rendered("before", "a", _CITING, test.format("a"))
+    edited = "import os\n" + _CITING.replace("inner", "renamed")
+    assert rendered("edited", "a", edited, test.format("b") + test.format("c")) == before
+    assert rendered("moved", "b", _CITING, test.format("a")) != before
+
+
+def test_the_manual_holds_no_html_report() -> None:
+    """The site builds them from their JSON."""
+    assert list((ROOT / "docs").rglob("*.html")) == []
 
 
 def test_every_test_of_the_specification_has_a_docstring_for_the_report() -> None:

@@ -11,7 +11,7 @@ from spec_tests.report import submitted
 from spec_tests.report.combined import Report, combine
 from spec_tests.report.html import as_html, side_by_side
 from spec_tests.report.merging import read_run
-from spec_tests.report.summary import overview
+from spec_tests.report.summary import by_level, overview
 from spec_tests.targets import EmulatorOnly
 
 REGISTRY = load()
@@ -30,7 +30,7 @@ def document(changes):
         rule.id: {"nodeid": "test", "outcome": "passed", "seconds": 1} | changes.get(rule.id, {})
         for rule in REGISTRY
     }
-    return {
+    data = {
         "suite": {"version": "1", "commit": "", "specification": "rules", "tests": "0"},
         "run": {"date": "2027-01-15T08:00:00Z", "command": "test", "complete": True},
         "target": {"kind": "processes", "name": "theirs", "version": "2", "features": []},
@@ -40,10 +40,11 @@ def document(changes):
             for rule in REGISTRY
         ],
     }
+    return data | {"levels": {name: level.word for name, level in by_level(data["rules"]).items()}}
 
 
-def report(data, file=""):
-    return Report(data, read_run(data), file)
+def report(data, stem=""):
+    return Report(data, read_run(data), stem)
 
 
 def headlines(page):
@@ -94,17 +95,19 @@ def test_a_stored_report_opens_with_all_targets_and_keeps_its_own_verdicts():
     data["target"]["kind"] = "cluster"
     on_cluster = submitted.SubmittedReport("a", data)
     as_processes = submitted.SubmittedReport("b", document({}))
-    pages = submitted.pages([on_cluster, as_processes], REGISTRY)
+    pages = submitted.html_pages([on_cluster, as_processes], REGISTRY)
+    texts = submitted.markdown_pages([on_cluster, as_processes], REGISTRY)
     together = ("met", "10 of 10 levels met on at least one target")
-    page = pages[on_cluster.html]
+    page = pages[on_cluster.page]
     assert headlines(page) == [together, ("incomplete", "9 of 10 levels met, 1 incomplete")]
     assert tagged(page, "not-tried") == {"NS-GC-02", "NS-GC-03"}
-    assert 'href="b-report.html#NS-GC-02"><span class="verdict passed">' in page
+    assert 'href="b.html#NS-GC-02"><span class="verdict passed">' in page
     assert headlines(pages[submitted.COMPARISON]) == [together]
-    for name in on_cluster.html, on_cluster.page, submitted.COMPARISON:
+    for name in on_cluster.page, submitted.COMPARISON:
         assert "“cluster”, 2 of 2 passed on another." in pages[name]
+        assert "“cluster”, 2 of 2 passed on another." in texts[name]
     assert ", cluster: 9 of 10 levels met, 1 incomplete</title>" in page
-    assert "- Result on this target: 9 of 10 levels met, 1 incomplete\n" in pages[on_cluster.page]
+    assert "- Result on this target: 9 of 10 levels met, 1 incomplete\n" in texts[on_cluster.page]
 
 
 @pytest.mark.parametrize(
@@ -119,9 +122,9 @@ def test_a_report_says_if_its_programs_did_not_run_in_real_time(target, said):
     data = document({})
     data["target"] |= target
     stored = submitted.SubmittedReport("a", data)
-    pages = submitted.pages([stored], REGISTRY)
-    for name in stored.html, stored.page:
-        assert re.findall("simulated clock|skipped the time", pages[name]) == said
+    for pages in submitted.html_pages, submitted.markdown_pages:
+        page = pages([stored], REGISTRY)[stored.page]
+        assert re.findall("simulated clock|skipped the time", page) == said
 
 
 def test_a_level_that_failed_on_one_target_is_not_said_to_be_met_on_none():
@@ -154,10 +157,9 @@ def test_a_report_of_another_version_or_other_rules_does_not_change_a_stored_pag
     stored = submitted.SubmittedReport("a", document({"NS-GC-02": TOO_LONG}))
     later = document({})
     later[section][key] = "another"
-    alone = submitted.pages([stored], REGISTRY)
-    beside = submitted.pages([stored, submitted.SubmittedReport("b", later)], REGISTRY)
-    assert beside[stored.html] == alone[stored.html]
-    assert beside[stored.page] == alone[stored.page]
+    for pages in submitted.html_pages, submitted.markdown_pages:
+        beside = pages([stored, submitted.SubmittedReport("b", later)], REGISTRY)
+        assert beside[stored.page] == pages([stored], REGISTRY)[stored.page]
 
 
 def test_an_expected_failure_that_passes_is_shown_and_turns_the_headline_red():
@@ -200,7 +202,7 @@ def test_the_comparison_marks_rules_that_differ_are_missing_or_were_reworded():
     older = document({"NS-GC-02": TOO_LONG})
     missing = older["rules"].pop()["id"]
     older["rules"][0]["text"] = "An earlier sentence."
-    reports = [report(document({}), "new.html"), report(older, "old.html")]
+    reports = [report(document({}), "new"), report(older, "old")]
     page = side_by_side(reports, REGISTRY, ".")
     assert tagged(page, "reports-differ") == {"NS-GC-02", missing}
     assert tagged(page, "passed") == set(REGISTRY.rules)
@@ -218,16 +220,13 @@ def test_the_comparison_does_not_count_an_unclaimed_level_as_a_difference():
     assert page.count(">not claimed</td>") == len(OTHER_LEVELS)
 
 
-def test_an_old_report_without_a_date_a_commit_or_a_checksum_is_still_shown(tmp_path):
+def test_a_report_cannot_evade_its_checksum_by_leaving_it_out(tmp_path):
     data = document({})
-    del data["run"], data["suite"]["commit"], data["suite"]["tests"]
+    del data["suite"]["tests"]
     (tmp_path / submitted.FOLDER).mkdir(parents=True)
-    (tmp_path / submitted.FOLDER / "old.json").write_text(json.dumps(data))
-    stored = submitted.read(tmp_path)
-    pages = submitted.pages(stored, REGISTRY)
-    for name in stored[0].html, submitted.COMPARISON:
-        assert "date unknown" in pages[name]
-        assert "suite 1 at commit unknown" in pages[name]
+    (tmp_path / submitted.FOLDER / "theirs.json").write_text(json.dumps(data))
+    with pytest.raises(submitted.EditedReport, match=r"theirs\.json was edited"):
+        submitted.read(tmp_path)
 
 
 def test_a_stored_report_keeps_the_levels_that_its_own_suite_gave():

@@ -424,7 +424,7 @@ def test_a_stored_report_names_its_own_suite_and_is_refused_if_edited(tmp_path: 
     document = {
         "suite": {"version": "0.3.0", "commit": "abc", "tests": "older"},
         "target": {"name": "theirs"},
-        "run": {"date": "2027-01-15T08:00:00Z"},
+        "run": {"date": "2027-01-15T08:00:00Z", "complete": True},
     }
     file.write_text(json.dumps({**document, "sha256": checksum(document)}))
     assert submitted.read(tmp_path)[0].made == "2027-01-15, suite 0.3.0 at commit abc"

@@ -48,6 +48,13 @@ def test_a_rule_and_its_code_link_to_each_other(built):
         assert 'node-store.html#NS-AUT-05"' in below.partition("</i></span>")[0]
 
 
+def test_the_site_builds_each_stored_report_and_their_comparison_as_html(built):
+    names = [f"reports/{file.stem}" for file in (ROOT / "docs/conformance/reports").glob("*.json")]
+    for name in ("comparison", *names):
+        page = (built / f"docs/conformance/{name}.html").read_text("utf-8")
+        assert 'id="NS-AUT-05" data-tags=' in page
+
+
 def test_a_function_is_marked_from_its_decorator_to_its_last_line():
     text = '\n"""a\n\nb"""\nclass A:\n    @cache\n    def f(self):\n        return "<b>"\nx = 1\n'
     page = site_sources.highlighted("a.py", text)
