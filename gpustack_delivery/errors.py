@@ -106,9 +106,12 @@ class PendingError(ExpectedError):
 class NotReadyError(ExpectedError):
     """The plugin cannot serve the request now, and the caller should retry.
 
-    For example, the plugin is starting, stopping or cut off from the API server, or a failed
-    download is backing off.
+    For example, the plugin is starting or stopping, or a failed download is backing off.
     """
+
+
+class UnverifiableError(NotReadyError):
+    """The plugin cannot read the objects that would tell whether a mount is allowed."""
 
 
 class ExternalError(DeliveryError):

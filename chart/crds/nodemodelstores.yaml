@@ -138,7 +138,7 @@ spec:
                 trustExpectedDigest:
                   type: boolean
                   description: >-
-                    Whether an expectedDigest alone gives a namespace a model that came with another's Secret; false if absent.
+                    Whether an expectedDigest alone gives any namespace the nodes' copies of a model; false if absent.
                 pinned:
                   type: array
                   description: >-
@@ -160,6 +160,16 @@ spec:
                 zoneAware:
                   type: boolean
                   description: Whether the plugin considers the zones of other nodes when it downloads from them.
+                formerlyOpen:
+                  type: array
+                  description: >-
+                    The digests of the copies that a release up to 0.6.0 let every namespace mount. This gives no
+                    access. After an upgrade, the worker derives ModelGrants from it for imported models.
+                  maxItems: 256
+                  x-kubernetes-list-type: atomic
+                  items:
+                    type: string
+                    maxLength: 71
                 capacity:
                   type: object
                   description: The size and usage of the cache filesystem.

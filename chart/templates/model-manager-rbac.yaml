@@ -10,7 +10,7 @@ metadata:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
 rules:
   - apiGroups: [worker.gpustack.ai]
-    resources: [modelartifacts]
+    resources: [modelartifacts, modelgrants]
     verbs: [list, watch]
   # To read its own configuration and to discover peers.
   - apiGroups: [worker.gpustack.ai]

@@ -15,6 +15,11 @@ rules:
   - apiGroups: [worker.gpustack.ai]
     resources: [modelartifacts/status]
     verbs: [update]
+  # The worker creates grants after an upgrade, and makes each namespace the owner of its grants.
+  # Changing an owner needs delete under OwnerReferencesPermissionEnforcement.
+  - apiGroups: [worker.gpustack.ai]
+    resources: [modelgrants]
+    verbs: [list, watch, create, patch, delete]
   # The plugin writes the status.
   - apiGroups: [worker.gpustack.ai]
     resources: [nodemodelstores]
@@ -54,7 +59,7 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
-  # To warn of a signature policy that names a namespace which does not exist.
+  # To warn of a signature policy that names a namespace which does not exist, and to find a grant's owner.
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [list]

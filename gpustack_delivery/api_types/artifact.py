@@ -29,6 +29,7 @@ FINALIZER: Final = "worker.gpustack.ai/model-artifact-protection"
 RESOLVED: Final = "Resolved"
 DEGRADED: Final = "Degraded"
 HUB_UNREACHABLE: Final = "HubUnreachable"  # set only with Degraded, under an expectedDigest
+ENTITLED: Final = "Entitled"  # present only while the digest is an unconfirmed expectedDigest
 SIGNED: Final = "Signed"  # present only after a signature was verified
 _SIGNER_SEPARATOR: Final = ", "
 CREDENTIAL_EXPIRING: Final = "CredentialExpiring"  # removed instead of becoming False
@@ -197,6 +198,11 @@ class ArtifactStatus(Wire):
         if not self.resolved:
             return None
         return self.resolved.last_validated_time
+
+    @property
+    def is_fallback(self) -> bool:
+        """Whether the digest comes from `spec.expectedDigest`, and no hub has confirmed it."""
+        return self.resolved is not None and self.resolved.digest_source is DigestSource.EXPECTED
 
     @property
     def is_resolved(self) -> bool:

@@ -56,6 +56,7 @@ MODEL_ARTIFACTS: Final = _ours("modelartifacts", "ModelArtifact", namespaced=Tru
 NODE_MODEL_STORES: Final = _ours("nodemodelstores", "NodeModelStore", namespaced=False)
 MODEL_STORES: Final = _ours("modelstores", "ModelStore", namespaced=False)
 MODEL_STORE_BINDINGS: Final = _ours("modelstorebindings", "ModelStoreBinding", namespaced=True)
+MODEL_GRANTS: Final = _ours("modelgrants", "ModelGrant", namespaced=False)
 MODEL_PREFETCHES: Final = _ours("modelprefetches", "ModelPrefetch", namespaced=True)
 
 NAMESPACES: Final = Resource("", "v1", "namespaces", "Namespace", namespaced=False)

@@ -1,12 +1,17 @@
 """`gpustack-delivery import`: copies the trees of an export into a node's cache.
 
 It prints one line per tree, and a second one if the tree is gone by the end. Exit status 0 means
-that every tree of the export is intact and can be mounted, and 1 that at least one is not.
+that every tree of the export is intact and in the cache, and 1 that at least one is not. How to
+grant a model to a namespace is printed on standard error.
 """
 
 import argparse
+import sys
 from pathlib import Path
 
+import yaml
+
+from gpustack_delivery.api_types.grant import GrantSpec
 from gpustack_delivery.cli.locations import add_cache_root
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
@@ -43,9 +48,12 @@ def run(args: argparse.Namespace) -> int:
     owner = OwnerClient(path)
     importer = Importer(owner.root, Workers(disk, SystemClock()), owner.ask)
     problems: list[str | None] = []
+    imported: list[str] = []
 
     def report(digest: str, problem: str | None) -> None:
         problems.append(problem)
+        if not problem:
+            imported.append(digest)
         if problem:
             say(f"{digest}: not imported, {problem}")
         elif digest in importer.repairs:
@@ -59,4 +67,14 @@ def run(args: argparse.Namespace) -> int:
     except OSError as error:
         message = f"the import of {args.source} has failed: {error.strerror or error}"
         raise HostError(message) from error
+    if imported:
+        sys.stderr.write(_how_to_grant(imported[0]))
     return 1 if any(problems) else 0
+
+
+def _how_to_grant(digest: str) -> str:
+    grant = yaml.safe_dump(GrantSpec("NAMESPACE", digest).to_object(), sort_keys=False)
+    return (
+        "An import opens a model to no namespace. For each model, and each namespace that is to "
+        "mount it by its expectedDigest, apply a ModelGrant like this one with kubectl:\n\n" + grant
+    )

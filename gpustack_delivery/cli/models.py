@@ -13,11 +13,13 @@ from dataclasses import asdict, dataclass, replace
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.grant import ModelGrant
 from gpustack_delivery.api_types.node_store import ModelState, NodeModelStore
 from gpustack_delivery.api_types.prefetch import ModelPrefetch
 from gpustack_delivery.api_types.resources import (
     DRIVER_NAME,
     MODEL_ARTIFACTS,
+    MODEL_GRANTS,
     MODEL_PREFETCHES,
     NODE_MODEL_STORES,
     PODS,
@@ -87,11 +89,14 @@ def run(args: argparse.Namespace) -> int:
         nodes = _visible(kube, NODE_MODEL_STORES, namespace, NodeModelStore.from_wire)
         pins = _visible(kube, MODEL_PREFETCHES, namespace, ModelPrefetch.from_wire)
         pods = _visible(kube, PODS, namespace, lambda pod: pod)
+        grants = _grants(kube, namespace)
         out = _out_of_service(kube, nodes) if nodes else set()
         others = OtherVolumes(kube)
         if pods:
             pods = [_with_intended_volumes(pod, others) for pod in pods]
-    models = by_model(artifacts, nodes, pins, pods, whole_cluster=not namespace, out_of_service=out)
+    models = by_model(
+        artifacts, nodes, pins, pods, whole_cluster=not namespace, out_of_service=out, grants=grants
+    )
     if args.output not in {"json", "yaml"}:
         _write_tables(args, namespace, models, nodes or (), pods_hidden=pods is None)
     elif args.by == "node":
@@ -167,6 +172,15 @@ def _artifacts(kube: Kube, namespace: str) -> list[ModelArtifact]:
         raise ConfigurationError("this cluster has no ModelArtifacts: install the chart") from None
 
 
+def _grants(kube: Kube, namespace: str) -> list[ModelGrant] | None:
+    """List the grants for a namespace, or for all. Tenants may not, which needs no note."""
+    try:
+        grants = [ModelGrant.from_wire(one) for one in list_all(kube, MODEL_GRANTS)]
+    except ForbiddenError, NotFoundError:
+        return None
+    return [grant for grant in grants if namespace in {"", grant.spec.namespace}]
+
+
 def _visible[Record](
     kube: Kube, kind: Resource, namespace: str, read: Callable[[Json], Record]
 ) -> list[Record] | None:
@@ -238,8 +252,9 @@ class _Tables:
                 break
         say("\n".join(lines))
 
-    def _model_rows(self, models: Iterable[ListedModel]) -> list[_Row]:
+    def _model_rows(self, models: Sequence[ListedModel]) -> list[_Row]:
         rows = []
+        has_grants = any(model.grants for model in models)
         for model in models:
             row = {"NAMESPACE": _NONE, "NAME": _NONE}
             if model.artifact:
@@ -250,6 +265,8 @@ class _Tables:
             row |= self._identity(model)
             row["STATUS"] = model.status
             row["NODES"] = self._nodes(model)
+            if has_grants:
+                row["GRANTED-TO"] = self._list([one.spec.namespace for one in model.grants or ()])
             row["PINS"] = self._list(model.pins)
             row["PODS"] = self._list(self._pod_names(model))
             rows.append(row)
@@ -390,6 +407,12 @@ def _pods_data(pods: Sequence[PodUse] | None) -> list[Json] | None:
     return [asdict(pod) for pod in pods]
 
 
+def _grants_data(grants: Sequence[ModelGrant] | None) -> list[Json] | None:
+    if grants is None:
+        return None
+    return [{"name": one.metadata.name, "namespace": one.spec.namespace} for one in grants]
+
+
 def _name_data(model: ListedModel) -> Json:
     if model.artifact is None:
         return {"namespace": None, "name": None}
@@ -407,6 +430,7 @@ def _model_data(model: ListedModel) -> Json:
         "status": model.status,
         "nodeCounts": {key: getattr(counts, key) for key in ("ready", "downloading", "failed")},
         "nodes": copies,
+        "grants": _grants_data(model.grants),
         "pins": model.pins,
         "pods": _pods_data(model.pods),
     }

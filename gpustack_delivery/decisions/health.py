@@ -23,7 +23,6 @@ from gpustack_delivery.api_types.node_store import (
     OutageRecord,
 )
 from gpustack_delivery.api_types.plugin_pods import PluginPod
-from gpustack_delivery.decisions.artifacts.fallback import is_fallback
 from gpustack_delivery.decisions.node.reporting import is_list_full, reports_cache_failure
 
 # These reasons are stored in an annotation and compared as a whole, so their wording must stay.
@@ -296,4 +295,4 @@ def is_stranded(status: ArtifactStatus) -> bool:
     This applies only to an artifact that resolved to its expected digest.
     """
     degraded = status.is_resolved and holds(status.conditions, DEGRADED)
-    return degraded and is_fallback(status) and not status.nodes.ready
+    return degraded and status.is_fallback and not status.nodes.ready

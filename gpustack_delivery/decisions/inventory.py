@@ -18,9 +18,11 @@ from gpustack_delivery.api_types.artifact import (
     NodeCounts,
 )
 from gpustack_delivery.api_types.conditions import find, holds
+from gpustack_delivery.api_types.grant import ModelGrant
 from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
 from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH, ModelPrefetch
 from gpustack_delivery.api_types.sources.kinds import RemoteSource
+from gpustack_delivery.decisions.entitlement import NOT_ENTITLED, is_withheld
 from gpustack_delivery.decisions.pods.claims import claim_name
 from gpustack_delivery.decisions.pods.status import has_ended
 from gpustack_delivery.decisions.pods.volumes import (
@@ -76,7 +78,8 @@ class Copies:
 class ListedModel:
     """One row of the listing by model: an artifact, or a digest that no visible artifact has.
 
-    `pins` has the names of the prefetches that pin the artifact.
+    `pins` has the names of the prefetches that pin the artifact, and `grants` the
+    ModelGrants of its digest.
     """
 
     artifact: ModelArtifact | None
@@ -84,6 +87,7 @@ class ListedModel:
     copies: Copies | None
     pins: list[str] | None
     pods: list[PodUse] | None
+    grants: list[ModelGrant] | None = None
 
     @property
     def size_bytes(self) -> int:
@@ -115,6 +119,8 @@ class ListedModel:
             return "Resolving"
         if holds(status.conditions, DEGRADED):
             return DEGRADED
+        if is_withheld(status):
+            return NOT_ENTITLED
         return _summarize(self.counts)
 
 
@@ -161,13 +167,15 @@ def by_model(
     *,
     whole_cluster: bool,
     out_of_service: Collection[str] = (),
+    grants: Sequence[ModelGrant] | None = None,
 ) -> list[ListedModel]:
-    """Return a row for each artifact, then for each other digest that a Pod uses or a node holds.
+    """Return a row for each artifact, then for each other digest of a Pod, a node or a grant.
 
     Args:
         out_of_service: the nodes whose reports are stale, because they or their plugins are down.
     """
     copies = _copies_by_digest(stores or (), out_of_service)
+    granted = _grants_by_digest(grants or ())
 
     def listed(artifact: ModelArtifact | None, digest: str) -> ListedModel:
         model = ListedModel(artifact, digest, copies=None, pins=None, pods=None)
@@ -177,6 +185,8 @@ def by_model(
             model.pins = []
         if pods is not None:
             model.pods = []
+        if grants is not None:
+            model.grants = granted.get(digest, [])
         return model
 
     # An artifact that has yet to resolve names the copy that was imported for it.
@@ -199,12 +209,17 @@ def by_model(
                 model = unnamed.setdefault(digest, listed(None, digest))
             if model and model.pods is not None:
                 model.pods.append(use)
-    if whole_cluster:
-        for digest in copies.keys() - {model.digest for model in named.values()}:
-            unnamed.setdefault(digest, listed(None, digest))
-    with_artifact = [named[key] for key in sorted(named)]
-    without_artifact = [unnamed[digest] for digest in sorted(unnamed)]
-    return with_artifact + without_artifact
+    others = granted.keys() | (copies.keys() if whole_cluster else ())
+    for digest in others - {model.digest for model in named.values()}:
+        unnamed.setdefault(digest, listed(None, digest))
+    return [named[key] for key in sorted(named)] + [unnamed[digest] for digest in sorted(unnamed)]
+
+
+def _grants_by_digest(grants: Iterable[ModelGrant]) -> dict[str, list[ModelGrant]]:
+    found: dict[str, list[ModelGrant]] = {}
+    for grant in grants:
+        found.setdefault(grant.spec.manifest_digest, []).append(grant)
+    return found
 
 
 def _copies_by_digest(

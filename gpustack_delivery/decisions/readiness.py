@@ -7,7 +7,13 @@ from pathlib import PurePosixPath
 from typing import Any, Final
 
 from gpustack_delivery.api_types import prefetch as prefetches
-from gpustack_delivery.api_types.artifact import DEGRADED, RESOLVED, ModelArtifact, NodeCounts
+from gpustack_delivery.api_types.artifact import (
+    DEGRADED,
+    ENTITLED,
+    RESOLVED,
+    ModelArtifact,
+    NodeCounts,
+)
 from gpustack_delivery.api_types.conditions import TRUE, find, holds
 from gpustack_delivery.decisions.authorization import (
     AccessType,
@@ -110,10 +116,11 @@ def of_artifact(artifact: ModelArtifact, nodes: int = 0) -> Readiness:
     degraded = find(status.conditions, DEGRADED)
     if degraded is not None and degraded.status == TRUE and not counts.ready:
         return Readiness(Stage.WAITING, degraded.words)
-    text = f"resolved, {_describe_counts(counts)}"
-    if _is_delivered(counts, nodes):
-        return Readiness(Stage.READY, text)
-    return Readiness(Stage.WAITING, text)
+    entitled = find(status.conditions, ENTITLED)
+    if status.is_fallback and entitled and entitled.status != TRUE:
+        return Readiness(Stage.WAITING, entitled.words)
+    stage = Stage.READY if _is_delivered(counts, nodes) else Stage.WAITING
+    return Readiness(stage, f"resolved, {_describe_counts(counts)}")
 
 
 def _is_delivered(counts: NodeCounts, nodes: int) -> bool:

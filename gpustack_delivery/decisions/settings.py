@@ -253,7 +253,7 @@ PEER_SYNC: Final = Setting(
 TRUST_EXPECTED_DIGEST: Final = Setting(
     "model-store-trust-expected-digest",
     "false",
-    "Whether an expectedDigest alone gives a namespace a model that came with another's Secret.",
+    "Whether an expectedDigest alone gives any namespace the nodes' copies of a model.",
     parse=parsers.parse_switch,
     group=Group.STRICT_BY_DEFAULT,
     node_field="trust_expected_digest",

@@ -1,7 +1,8 @@
 """List and watch for CRDs that may not be installed.
 
-Other projects define ModelDeployments, Instances and InstanceTypes. A 404 for the whole kind is
-treated as an empty list and checked again periodically.
+Other projects define ModelDeployments, Instances and InstanceTypes, and `helm upgrade` does not add
+the CRD of ModelGrants. A 404 for the whole kind is treated as an empty list and checked again
+periodically.
 """
 
 from collections.abc import Iterator

@@ -4,7 +4,6 @@ from typing import Final
 
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.causes import Cause
-from gpustack_delivery.decisions.node.access import REFUSAL
 from gpustack_delivery.download.responses import with_route
 from gpustack_delivery.errors import (
     AttemptError,
@@ -22,13 +21,6 @@ SOURCE_FAILURES: Final = frozenset(
     }
 )
 """Failures that a wrong endpoint, proxy or CA can cause."""
-
-
-class WithheldError(AttemptError):
-    """Peers have the model's files, but this artifact's namespace is not allowed to get them."""
-
-    def __init__(self) -> None:
-        super().__init__(FailureReason.ACCESS_DENIED, REFUSAL)
 
 
 class BackingOffError(NotReadyError):
@@ -57,7 +49,7 @@ def details_for_owner(error: AttemptError) -> str | None:
 
 def with_secret_hint(error: AttemptError) -> AttemptError:
     """Return the error; if the source denied access, add a hint that no token was sent."""
-    if error.reason is not FailureReason.ACCESS_DENIED or isinstance(error, WithheldError):
+    if error.reason is not FailureReason.ACCESS_DENIED:
         return error
     if error.cause is Cause.WEB_PAGE:  # a token would not get past a web filter
         return error

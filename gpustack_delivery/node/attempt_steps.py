@@ -16,11 +16,9 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
-from gpustack_delivery.api_types.allowed_namespaces import AllowedNamespaces
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.patterns import FileSelection
-from gpustack_delivery.decisions.authorization import MountGrant
-from gpustack_delivery.decisions.node.access import allowed_namespaces_of
+from gpustack_delivery.decisions.authorization import MountPermit
 from gpustack_delivery.download.retries import pause_message
 from gpustack_delivery.download.reuse import reuse_files
 from gpustack_delivery.download.sampling import Sampler
@@ -35,7 +33,6 @@ from gpustack_delivery.errors import (
     SourceError,
 )
 from gpustack_delivery.node.attempt_errors import (
-    WithheldError,
     listing_error,
     with_overwrite_hint,
     with_secret_hint,
@@ -43,7 +40,6 @@ from gpustack_delivery.node.attempt_errors import (
 from gpustack_delivery.node.attempt_state import Attempt
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration
-from gpustack_delivery.node.gate import TreeGate
 from gpustack_delivery.node.source_connections import SourceConnection
 from gpustack_delivery.peers.steering import Steering
 from gpustack_delivery.peers.sync import PeerSync
@@ -54,7 +50,7 @@ from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.partials import Workspace, partial_bytes
 
-_NewSteps = Callable[[MountGrant, Attempt, Workspace], "AttemptSteps"]
+_NewSteps = Callable[[MountPermit, Attempt, Workspace], "AttemptSteps"]
 _LISTING_TRIES: Final = 6
 _IMPORT_POLL_SECONDS: Final = 5.0
 _IMPORTING: Final = "an import is writing this model; if it hangs, end that command"
@@ -99,16 +95,16 @@ def _await_import(attempt: Attempt, cache: NodeCache, clock: Clock) -> None:
 
 def _try_sources(attempt: Attempt, workspace: Workspace, new_steps: _NewSteps) -> None:
     refusal = AttemptError(FailureReason.SOURCE_UNAVAILABLE, "no artifact asks for it")
-    for grant in attempt.try_sources():
+    for permit in attempt.try_sources():
         try:
-            return new_steps(grant, attempt, workspace).run()
+            return new_steps(permit, attempt, workspace).run()
         except AttemptError as error:
             if error.reason in _ENDS_ATTEMPT:
                 raise
             refusal = error
-            if not attempt.has_credential(grant):
+            if not attempt.has_credential(permit):
                 refusal = with_secret_hint(refusal)
-            refusal = with_overwrite_hint(refusal, grant.source.kind)
+            refusal = with_overwrite_hint(refusal, permit.source.kind)
             attempt.source_failed(refusal)
     raise refusal
 
@@ -122,7 +118,7 @@ class AttemptSteps:
         changed: called once the size is known.
     """
 
-    grant: MountGrant
+    permit: MountPermit
     attempt: Attempt
     workspace: Workspace
     _: KW_ONLY
@@ -132,7 +128,6 @@ class AttemptSteps:
     clock: Clock
     scheduler: Scheduler
     peers: PeerSync | None
-    gate: TreeGate
     changed: Callable[[], None]
 
     def run(self) -> None:
@@ -159,7 +154,6 @@ class AttemptSteps:
                     published_at=self.clock.now(),
                     attempt=self.workspace.number,
                     source=attempt.progress().source,
-                    allowed_namespaces=self._allowed_namespaces(steering),
                 )
                 self.cache.trees.publish(sealed)
 
@@ -173,7 +167,7 @@ class AttemptSteps:
         attempt = self.attempt
         cancellation = self.attempt.cancellation
         sample = None
-        tenant = self.grant.namespace
+        tenant = self.permit.namespace
         if origin is not None:
             has_peers = functools.cache(lambda: steering is not None and steering.has_peers())
             sample = Sampler(origin, self.scheduler, self.clock, cancellation, has_peers, tenant)
@@ -196,11 +190,11 @@ class AttemptSteps:
 
         Rule: NS-DL-22.
         """
-        grant = self.grant
-        repository = self.grant.source.repository
-        url_of = functools.partial(client.file_url, repository, grant.resolved.revision)
+        permit = self.permit
+        repository = self.permit.source.repository
+        url_of = functools.partial(client.file_url, repository, permit.resolved.revision)
         return source_connection.origin(
-            url_of, lambda: client.signer(repository, self.attempt.credential(grant))
+            url_of, lambda: client.signer(repository, self.attempt.credential(permit))
         )
 
     def _join(self) -> AbstractContextManager[Steering | None]:
@@ -225,11 +219,11 @@ class AttemptSteps:
         Raises:
             AttemptError: `InvalidRequest`, the configuration has no usable endpoint for the source.
         """
-        if self.grant.peers_only or not self.grant.resolved.revision:
+        if self.permit.peers_only or not self.permit.resolved.revision:
             return None
         try:
-            client = source_connection.client(self.grant.source.kind)
-            client.signer(self.grant.source.repository, None)  # fails if its server is not named
+            client = source_connection.client(self.permit.source.kind)
+            client.signer(self.permit.source.repository, None)  # fails if its server is not named
         except (ConfigurationError, SourceError) as error:
             raise AttemptError(
                 FailureReason.INVALID_REQUEST, str(error), detail=error.detail
@@ -254,7 +248,7 @@ class AttemptSteps:
                         raise
                     unavailable = error
             if steering is not None:
-                manifest = self._peer_listing(steering)
+                manifest = steering.listing()
                 if manifest is not None:
                     return manifest
             if not (unavailable.pause_seconds and retries_left):
@@ -270,28 +264,9 @@ class AttemptSteps:
         self.attempt.delayed(why, self.clock.monotonic() + seconds)
         self.attempt.cancellation.pause(self.clock, seconds)
 
-    def _peer_listing(self, steering: Steering) -> Manifest | None:
-        """Return the digest's manifest from a peer, or None if no peer has it.
-
-        Raises:
-            WithheldError: peers have the tree, but this artifact may not have it. With no manifest,
-                no file is fetched and no partial download is resumed.
-        """
-        manifest = steering.listing(
-            lambda: self.gate.admits(self.grant, self._allowed_namespaces(steering))
-        )
-        if manifest is None and steering.allowed_by_peer:
-            raise WithheldError
-        return manifest
-
-    def _allowed_namespaces(self, steering: Steering | None) -> AllowedNamespaces:
-        if steering is None:
-            return allowed_namespaces_of(self.attempt.sources(), ())
-        return allowed_namespaces_of(self.attempt.sources(), steering.allowed_by_peer.values())
-
     def _no_peer_error(self) -> AttemptError:
         message = f"no node holds {self.attempt.digest}"
-        if self.grant.peers_only:
+        if self.permit.peers_only:
             message += ", and its source no longer does; see the ModelArtifact's Degraded condition"
         return AttemptError(FailureReason.SOURCE_UNAVAILABLE, message)
 
@@ -304,23 +279,23 @@ class AttemptSteps:
             AttemptError: `IntegrityMismatch` if the digest is not the artifact's, or else the
                 reason why the listing failed.
         """
-        repository = self.grant.source.repository
-        commit = self.grant.resolved.revision
+        repository = self.permit.source.repository
+        commit = self.permit.resolved.revision
         cancellation = self.attempt.cancellation
         with (
             SourceTimeouts(self.clock).source_call() as open_request,
             cancellation.attached(open_request.abort),
         ):
             try:
-                token = self.attempt.credential(self.grant)
+                token = self.attempt.credential(self.permit)
                 found = client.list_tree(
-                    repository, commit, token, FileSelection(self.grant.patterns)
+                    repository, commit, token, FileSelection(self.permit.patterns)
                 )
                 manifest = Manifest.of(found)
             except SourceError as error:
                 if cancellation.requested:
                     raise AttemptError(FailureReason.CANCELED) from error
-                if error.foreign and self.grant.in_outage:
+                if error.foreign and self.permit.in_outage:
                     # The worker decides whether a proxy's denial counts. If not, peers may help.
                     error.reason = ResolutionReason.SOURCE_UNAVAILABLE
                 late = open_request.too_long if open_request.aborted else ""

@@ -1,57 +1,97 @@
-"""Decides whether an artifact may have a cached tree, from the node's current spec and artifacts.
+"""Authorizes a node's mounts and downloads by the artifacts and ModelGrants that exist now.
 
-`decisions.node.access` has the policy. Every bind mount is checked here, no matter how its tree
-reached the node. A download is also checked before it accepts a peer's listing, so that it does not
-fetch a tree that its Pod would then be refused.
+Only `MountGate.admit` makes a `MountPermit` on a node, and both a bind mount and a download need
+one. The gate never looks at the cache, so a refusal does not tell whether the node has the model.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from typing import Final
 
-from gpustack_delivery.api_types.allowed_namespaces import AllowedNamespaces
 from gpustack_delivery.api_types.artifact import ModelArtifact
-from gpustack_delivery.api_types.sources import RemoteSource
-from gpustack_delivery.decisions.authorization import MountGrant
-from gpustack_delivery.decisions.node.access import may_have
+from gpustack_delivery.api_types.grant import ModelGrant
+from gpustack_delivery.decisions.authorization import (
+    KubeletDirectory,
+    MountPermit,
+    MountRequest,
+    authorize,
+)
+from gpustack_delivery.decisions.entitlement import REFUSAL, Entitlement, entitlement
+from gpustack_delivery.errors import RefusedError, UnknownArtifactError, UnverifiableError
+from gpustack_delivery.kube.contact import CUT_OFF_SECONDS
 from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.configuration import Configuration
-from gpustack_delivery.store.node_cache import NodeCache
+
+_CUT_OFF: Final = (
+    "the plugin is cut off from the API server and {}; ask an administrator to check this node, or "
+    "use another one"
+)
+_NO_GRANTS: Final = (
+    "the hub has not confirmed this artifact's expectedDigest, and the plugin has not been able to "
+    "read the ModelGrants; if that lasts, ask an administrator to check the plugin's role"
+)
 
 
 @dataclass(frozen=True, slots=True)
-class TreeGate:
-    """Checks an artifact's access to a cached tree. Thread-safe."""
+class MountGate:
+    """Decides whether a volume may have its model. Thread-safe.
 
+    Args:
+        kubelet: the folder that every target lies in.
+        cut_off: returns why the informers may be out of date, or None.
+    """
+
+    kubelet: KubeletDirectory
     artifacts: Informer[ModelArtifact]
+    grants: Informer[ModelGrant]
     configuration: Configuration
+    cut_off: Callable[[], str | None]
 
-    def admits(self, grant: MountGrant, allowed: AllowedNamespaces) -> bool:
-        """Say whether an artifact may mount or fetch a cached tree.
+    def admit(self, request: MountRequest) -> MountPermit:
+        """Check a request against the mount rules, and its artifact's entitlement to the model.
 
-        `allowed` records who is entitled to the tree.
+        A plugin that is cut off would not learn of a revocation, or that a namespace has a new
+        owner. It therefore admits only public models.
 
-        Without a valid spec, the Setting that trusts an `expectedDigest` alone counts as off.
+        Rule: NS-AUT-10.
+
+        Raises:
+            RefusedError: the request violates a rule, which the message names.
+            UnverifiableError: the answer depends on objects that the plugin cannot read now.
         """
+        artifact = self.artifact(request)
+        try:
+            permit = authorize(request, self.kubelet, artifact)
+        except UnknownArtifactError:
+            if self.cut_off():
+                why = "does not know this ModelArtifact"
+                raise UnverifiableError(_CUT_OFF.format(why)) from None
+            raise
+        knows_grants = self.grants.synced and self.grants.outage.seconds < CUT_OFF_SECONDS
         spec = self.configuration.spec
-        trusts = spec is not None and spec.trust_expected_digest
-        return may_have(grant, allowed, self._artifacts(), trusts_digests=trusts)
+        found = artifact and entitlement(
+            artifact,
+            _lazily(self.artifacts),
+            _lazily(self.grants) if knows_grants else (),
+            trusts_digests=spec is not None and spec.trust_expected_digest,
+        )
+        if found is not Entitlement.PUBLIC and self.cut_off():
+            raise UnverifiableError(_CUT_OFF.format("mounts only public models"))
+        if found:
+            return permit
+        if not knows_grants:
+            raise UnverifiableError(_NO_GRANTS)
+        self.grants.restart_watch()  # the grant may have just been created
+        raise RefusedError(REFUSAL)
 
-    def untrusted(self, cache: NodeCache) -> Iterator[str]:
-        """Yield the digests that a namespace has mounted, but would be refused now.
+    def artifact(self, request: MountRequest) -> ModelArtifact | None:
+        """Look up the volume's artifact in the namespace that kubelet gives for the Pod.
 
-        Only the node can tell, because a tree's allowed namespaces are in no object.
+        Rules: NS-AUT-04, NS-AUT-09.
         """
-        mounted = {(one.pod_namespace, one.digest) for one in cache.references.all()}
-        for artifact in self._artifacts():
-            namespace, status = artifact.metadata.namespace, artifact.status
-            source, patterns = artifact.spec.source, artifact.spec.patterns
-            is_used = status.is_resolved and (namespace, status.digest) in mounted
-            if not (is_used and status.resolved and isinstance(source, RemoteSource)):
-                continue
-            grant = MountGrant(artifact.metadata.uid, source, patterns, status.resolved, namespace)
-            marker = cache.trees.marker(grant.digest)
-            if marker and not self.admits(grant, marker.allowed_namespaces):
-                yield grant.digest
+        return self.artifacts.get(request.artifact, request.pod_namespace)
 
-    def _artifacts(self) -> Iterator[ModelArtifact]:
-        yield from self.artifacts.items().values()  # copied only if the decision reads them
+
+def _lazily[Record](informer: Informer[Record]) -> Iterator[Record]:
+    """Yield an informer's objects. Most mounts read none, and then none are copied."""
+    yield from informer.items().values()

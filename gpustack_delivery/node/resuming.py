@@ -2,8 +2,8 @@
 
 kubelet retries a mount with a backoff of up to two minutes. To save that time, the plugin restarts
 such downloads itself after it has started, when `spec.hub` changes, when a model that did
-not fit has room, and when peer sync or the trust in expected digests is turned on. Each of these
-changes also ends the backoff of the failures that it may fix.
+not fit has room, and when peer sync is turned on. Each of these changes also ends the backoff of
+the failures that it may fix.
 
 An artifact with a Secret must still wait for kubelet, because only a mount call carries its
 credential.
@@ -18,9 +18,8 @@ from functools import partial
 from math import inf
 from pathlib import Path
 
-from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.node_store import NodeStoreSpec
-from gpustack_delivery.decisions.authorization import KubeletDirectory, MountRequest, authorize
+from gpustack_delivery.decisions.authorization import MountRequest
 from gpustack_delivery.decisions.node.reporting import failure_message
 from gpustack_delivery.errors import (
     AttemptError,
@@ -31,11 +30,11 @@ from gpustack_delivery.errors import (
     RefusedError,
 )
 from gpustack_delivery.host.paths import is_dir
-from gpustack_delivery.kube.informer import Informer
 from gpustack_delivery.node.attempt_errors import SOURCE_FAILURES
 from gpustack_delivery.node.attempts import ABANDONED_SECONDS, Attempts
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.node.configuration import Configuration
+from gpustack_delivery.node.gate import MountGate
 from gpustack_delivery.node.source_connections import SourceConnection
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.ledger.digests import DigestRecord
@@ -56,8 +55,7 @@ class Resumer:
     """
 
     cache: NodeCache
-    kubelet: KubeletDirectory
-    artifacts: Informer[ModelArtifact]
+    gate: MountGate
     attempts: Attempts
     collector: Collector
     configuration: Configuration
@@ -82,7 +80,7 @@ class Resumer:
         Rule: NS-FR-01.
         """
         spec = self.configuration.spec
-        if not (spec and self.artifacts.synced and self.cache.references.rebuilt):
+        if not (spec and self.gate.artifacts.synced and self.cache.references.rebuilt):
             return
         try:
             source_connection = self.configuration.source_connection()
@@ -90,12 +88,13 @@ class Resumer:
             return
         previous = self._source_connection
         self._source_connection = source_connection
-        retried = _failures_to_retry(self._spec or spec, spec)
+        had_peers = (self._spec or spec).peer_sync_enabled is not False
+        gained_peers = not had_peers and spec.peer_sync_enabled is not False
         self._spec = spec
         records = self.cache.digest_records
         self.review_waits_for_room()
-        if retried:
-            records.end_backoffs(retried, self.clock.now())
+        if gained_peers:
+            records.end_backoffs({FailureReason.SOURCE_UNAVAILABLE}, self.clock.now())
         if previous is None:  # `spec.hub` may have changed while the plugin was down
             same_or_unknown = (self.configuration.access_fingerprint or "", "")
             records.end_backoffs(SOURCE_FAILURES, self.clock.now(), except_access=same_or_unknown)
@@ -104,7 +103,7 @@ class Resumer:
         access_changed = source_connection is not previous
         if access_changed:
             self.attempts.note_access_change()
-        if access_changed or retried:
+        if access_changed or gained_peers:
             self._start_downloads(self._still_waiting())
 
     def review_waits_for_room(self) -> bool:
@@ -152,24 +151,13 @@ class Resumer:
 
     def _start_downloads(self, requests: Iterable[MountRequest]) -> None:
         for request in requests:
-            artifact = self.artifacts.get(request.artifact, request.pod_namespace)
             try:
-                grant = authorize(request, self.kubelet, artifact)
+                permit = self.gate.admit(request)
                 volume_folder = Path(request.target).parent
-                if not grant.source.secret_name and is_dir(volume_folder, if_unknown=False):
-                    self.attempts.start_or_join(grant, None)
+                if not permit.source.secret_name and is_dir(volume_folder, if_unknown=False):
+                    self.attempts.start_or_join(permit, None)
             except PendingError as pending:
                 _log.info("a Pod waits, so its download resumes: %s", pending)
                 self.resumed(request)
             except (RefusedError, NotReadyError, HostError) as reason:
                 _log.info("a Pod waits, and its download does not begin now: %s", reason)
-
-
-def _failures_to_retry(before: NodeStoreSpec, spec: NodeStoreSpec) -> set[FailureReason]:
-    """Return the failure reasons that new peer sync or trust settings may have fixed."""
-    reasons = set()
-    if before.peer_sync_enabled is False and spec.peer_sync_enabled is not False:
-        reasons.add(FailureReason.SOURCE_UNAVAILABLE)
-    if spec.trust_expected_digest and not before.trust_expected_digest:
-        reasons.add(FailureReason.ACCESS_DENIED)
-    return reasons

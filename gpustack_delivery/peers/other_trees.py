@@ -119,7 +119,7 @@ class OtherTrees:
         """Return only the wanted entries of a tree's listing, which may be very long."""
         for url in self._holders(digest).values():
             try:
-                listing, _ = self._client.listing(url, digest)
+                listing = self._client.listing(url, digest)
                 return [entry for entry in listing.entries if entry.content in wanted]
             except AttemptError as error:
                 _log.info("a peer's tree cannot be compared: url=%s %s", url, error)

@@ -1,6 +1,6 @@
 """The HTTPS server from which peers read listings and files.
 
-    GET /peer/v1/trees/{hex}                  a published tree's listing and allowed namespaces
+    GET /peer/v1/trees/{hex}                  a published tree's listing
     GET /peer/v1/trees/{hex}/files/{path}     one of its files, or one range of that file
     GET /peer/v1/partial/{hex}                the progress of a running download
     GET /peer/v1/partial/{hex}/files/{path}   one of its files or a range, once that has arrived
@@ -224,7 +224,7 @@ class PeerServer(Server):
             if exists(folder / "manifest.json"):
                 raise HttpError(500, "the stored listing is damaged")
             raise HttpError(404, "the tree has no stored listing")
-        return _json(encode_listing(manifest, self._trees.allowed_namespaces(digest)))
+        return _json(encode_listing(manifest))
 
     def _progress(self, request: Request, digest: str, download: ServedDownload | None) -> Response:
         """Respond with a download's progress. A published tree is reported as complete."""

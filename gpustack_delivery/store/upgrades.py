@@ -14,14 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from gpustack_delivery.api_types.allowed_namespaces import (
-    EVERYONE,
-    NOBODY,
-    UNRECORDED,
-    AllowedNamespaces,
-)
 from gpustack_delivery.api_types.manifest import ManifestEntry
-from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.api_types.resources import Json
 from gpustack_delivery.store.files import FILE_MODE
 from gpustack_delivery.store.incoming.state import StateFolder, checkpoint_of
@@ -38,6 +31,8 @@ READ_ONLY_FOLDER: Final = stat.S_IFDIR | 0o555
 WEIGHTS_BYTES: Final = 16 << 20
 NAMED_BY_PATH: Final = re.compile(r"/\d+/(tree|state/[^/]+)/")
 """Matches the folders of a partial download in which files are stored under their own paths."""
+OPEN_TO_ALL: Final = {"audience": {"scope": "Everyone"}}
+"""How releases up to 0.6.0 noted in a marker that every namespace may mount the tree."""
 _OLD_NO_PEER_MESSAGE: Final = "no node holds"
 """Earlier releases had no field for a failure's source, so only this text shows that it was peers.
 It describes records that are already written, and must not follow a rewording of today's message.
@@ -98,12 +93,11 @@ def unrecorded_source(record: Mapping[str, object]) -> str | None:
     return None
 
 
-def unrecorded_namespaces(marker: Json) -> AllowedNamespaces:
-    """Infer which namespaces may mount a tree by digest, if its old metadata does not say."""
-    if marker.get("attempt") == 0 and "source" not in marker:  # an import; downloads count from 1
-        return EVERYONE
-    # A tree from a peer may be a copy of an import, which every namespace may mount, so its
-    # allowed namespaces are unknown. A tree from the origin cannot be such a copy.
-    if marker.get("source") == ByteSource.HUB:
-        return NOBODY
-    return UNRECORDED
+def was_open_to_all(marker: Json) -> bool:
+    """Return whether an earlier release let every namespace mount a tree by its digest."""
+    match marker:
+        case {"audience": {"scope": "Everyone"}}:
+            return True
+        case {"audience": _} | {"writer": _} | {"source": _}:
+            return False
+    return marker.get("attempt") == 0  # an import of the first builds; downloads count from 1

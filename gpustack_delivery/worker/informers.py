@@ -4,7 +4,7 @@ To limit memory and keep credentials out of it, the caches hold only what the co
 a Secret that is its resourceVersion, the names of its credential keys and any IAM role that it asks
 for; for a claim, that it is not being deleted. Only our own Pods are cached, pending Pods that ask
 for an early image pull, Pods that the webhooks have labelled, and the `PodNeeds` of running Pods.
-The CRDs of ModelDeployment, Instance and InstanceType need not be installed.
+The CRDs of ModelGrant, ModelDeployment, Instance and InstanceType need not be installed.
 """
 
 import re
@@ -21,6 +21,7 @@ from gpustack_delivery.api_types.consumers import (
     InstanceType,
     ModelDeployment,
 )
+from gpustack_delivery.api_types.grant import ModelGrant
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.node_store import NodeModelStore
 from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPod
@@ -31,6 +32,7 @@ from gpustack_delivery.api_types.resources import (
     CSI_NODES,
     DRIVER_NAME,
     MODEL_ARTIFACTS,
+    MODEL_GRANTS,
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
     MODEL_STORES,
@@ -245,6 +247,7 @@ class Informers:
         self.running_pods = _running_pods(kube, clock)
         self._all.append(self.running_pods)
         optional = OptionalKinds(kube, clock)
+        self.grants = add(MODEL_GRANTS, ModelGrant.from_wire, optional)
         self.deployments = add(MODEL_DEPLOYMENTS, ModelDeployment.from_wire, optional)
         self.instances = add(INSTANCES, Instance.from_wire, optional)
         self.instance_types = add(INSTANCE_TYPES, InstanceType.from_wire, optional)

@@ -19,6 +19,8 @@ from gpustack_delivery.worker.controllers.bindings import Bindings
 from gpustack_delivery.worker.controllers.ca_bundles import CaBundleWriter
 from gpustack_delivery.worker.controllers.consumers import Consumers
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
+from gpustack_delivery.worker.controllers.entitlements import Entitlements
+from gpustack_delivery.worker.controllers.grants import Grants
 from gpustack_delivery.worker.controllers.node_stores import NodeStores
 from gpustack_delivery.worker.controllers.pods_without_plugin import PodsWithoutPlugin
 from gpustack_delivery.worker.controllers.prefetches import Prefetches
@@ -94,6 +96,8 @@ class LeaderTerm:
             NodeStores(context),
             keys,
             Artifacts(context, digest_index, nodes, sources),
+            Entitlements(context),
+            Grants(context),
             Stores(context),
             Bindings(context, digest_index),
             Prefetches(context, digest_index, nodes, options.warm_ups),

@@ -25,7 +25,12 @@ pytestmark = pytest.mark.feature("peer-sync")
 
 
 def with_expected_digest(world: World) -> Artifact:
-    """Create an artifact whose status has digestSource Expected: a digest, but no hub commit."""
+    """Create an artifact whose status has digestSource Expected: a digest, but no hub commit.
+
+    The rule is about where the bytes come from. So that an implementation may also ask who is
+    entitled to them, the namespace has a second artifact of that digest, which no Pod mounts.
+    """
+    world.artifact("confirmed")
     artifact = world.artifact("anchored")
     stored = world.stored(artifact)
     resolved = stored["status"]["resolved"]

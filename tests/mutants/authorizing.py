@@ -11,6 +11,7 @@ from gpustack_delivery.api_types.artifact import ArtifactStatus
 from gpustack_delivery.decisions import authorization
 from gpustack_delivery.decisions.authorization import AccessType
 from gpustack_delivery.errors import RefusedError
+from gpustack_delivery.node import gate
 from gpustack_delivery.node.csi import mounting
 from gpustack_delivery.node.csi import service as csi
 from gpustack_delivery.node.csi.mounting import Mounter
@@ -180,7 +181,7 @@ def refuses_without_a_reason(patch: Patch) -> None:
         except RefusedError:
             raise RefusedError("the mount is not authorized") from None
 
-    patch.setattr(mounting, "authorize", patched)
+    patch.setattr(gate, "authorize", patched)
 
 
 @breaks("NS-AUT-13")
@@ -220,4 +221,4 @@ def _authorize_changed(patch: Patch, change: Callable[[Any, Any, Any], Any]) -> 
     def patched(request: Any, kubelet: Any, artifact: Any) -> Any:
         return original(change(request, kubelet, artifact), kubelet, artifact)
 
-    patch.setattr(mounting, "authorize", patched)
+    patch.setattr(gate, "authorize", patched)

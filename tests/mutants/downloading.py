@@ -120,12 +120,12 @@ def needs_one_call_more(patch: Patch) -> None:
 def checks_the_listing_after_the_download(patch: Patch) -> None:
 
     def listed(self: Any, hub: Any) -> Manifest:
-        repository = self.grant.source.repository
-        commit = self.grant.resolved.revision
+        repository = self.permit.source.repository
+        commit = self.permit.resolved.revision
         found = hub.list_tree(
-            repository, commit, self.attempt.credential(self.grant), FileSelection()
+            repository, commit, self.attempt.credential(self.permit), FileSelection()
         )
-        return Manifest.of(self.grant.patterns.filter(found))
+        return Manifest.of(self.permit.patterns.filter(found))
 
     fill = attempt_steps.AttemptSteps._fill
 
@@ -269,7 +269,7 @@ def uses_another_artifacts_credential(original: Any, self: Any, grant: Any) -> A
 @breaks("NS-DL-22")
 @wrapping(attempt_steps.AttemptSteps, "run")
 def writes_credentials_to_disk(original: Any, self: Any) -> None:
-    token = self.attempt.credential(self.grant)
+    token = self.attempt.credential(self.permit)
     if token:
         (self.workspace.path / "credential").write_text(token.reveal(), "utf-8")
     original(self)

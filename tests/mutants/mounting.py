@@ -9,6 +9,7 @@ from conformance import embedded
 from emulator.chart import render
 from gpustack_delivery.decisions import authorization
 from gpustack_delivery.errors import HostError, RefusedError
+from gpustack_delivery.node import gate
 from gpustack_delivery.node.csi import mounting
 from gpustack_delivery.node.csi.mounting import Mounter
 from gpustack_delivery.store import trees
@@ -63,7 +64,7 @@ def serves_its_own_pods_alone(patch: Patch) -> None:
             raise RefusedError("the Pod must be one of the operator's")
         return original(request, *rest)
 
-    patch.setattr(mounting, "authorize", patched)
+    patch.setattr(gate, "authorize", patched)
 
 
 @breaks("NS-MNT-04")

@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
-from gpustack_delivery.api_types.allowed_namespaces import UNRECORDED, AllowedNamespaces
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.api_types.resources import TOKEN_REVIEWS
@@ -30,10 +29,10 @@ from tests.mutants.seams import Patch, breaks, replacing, wrapping
 @wrapping(attempt_steps.AttemptSteps, "run")
 def asks_the_hub_about_anchors(original: Any, self: Any) -> None:
     """Deliberate bug: download from the branch `main` if an artifact has a digest but no commit."""
-    resolved = self.grant.resolved
+    resolved = self.permit.resolved
     if not resolved.revision:
-        grant = replace(self.grant, resolved=replace(resolved, revision="main"))
-        self = replace(self, grant=grant)
+        permit = replace(self.permit, resolved=replace(resolved, revision="main"))
+        self = replace(self, permit=permit)
     original(self)
 
 
@@ -90,15 +89,13 @@ def ignores_downloading_peers(patch: Patch) -> None:
 
 @breaks("PS-CLI-01")
 @replacing(client.PeerClient, "listing")
-def accepts_a_peer_listing_of_another_digest(
-    self: Any, url: str, digest: str
-) -> tuple[Manifest, AllowedNamespaces]:
+def accepts_a_peer_listing_of_another_digest(self: Any, url: str, digest: str) -> Manifest:
     body = self._get(client.route(url, "trees", digest), self.progress_seconds)
     entries = json.loads(body).get("entries")
     if entries is None:
         raise AttemptError(FailureReason.INTEGRITY_MISMATCH)
     listed = (ManifestEntry(e["path"], e["size"], e["digest"]) for e in entries)
-    return Manifest.of(listed), UNRECORDED
+    return Manifest.of(listed)
 
 
 @breaks("PS-CLI-02")

@@ -14,6 +14,7 @@ from gpustack_delivery.api_types.artifact import FINALIZER
 from gpustack_delivery.api_types.consumers import INSTANCE_TYPES, INSTANCES, MODEL_DEPLOYMENTS
 from gpustack_delivery.api_types.resources import (
     MODEL_ARTIFACTS,
+    MODEL_GRANTS,
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
     MODEL_STORES,
@@ -39,6 +40,7 @@ _DEFINITIONS: Final = Resource(
 )
 _REQUIRED: Final = (
     MODEL_ARTIFACTS,
+    MODEL_GRANTS,
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
     MODEL_STORES,

@@ -18,7 +18,7 @@ from gpustack_delivery.api_types.conditions import FALSE, TRUE, find, holds
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.api_types.wire import format_time
 from gpustack_delivery.decisions import settings
-from gpustack_delivery.decisions.artifacts import fallback, resolution
+from gpustack_delivery.decisions.artifacts import resolution
 from gpustack_delivery.decisions.artifacts.artifact_conditions import with_degraded
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
 from gpustack_delivery.decisions.artifacts.retry_delays import (
@@ -110,7 +110,7 @@ def gets_connection_checks(status: ArtifactStatus) -> bool:
     Any other artifact is asked about at once anyway when the connection changes.
     """
     degraded = holds(status.conditions, DEGRADED) and not failed_connection_check(status)
-    return status.is_resolved and not (degraded or fallback.is_fallback(status))
+    return status.is_resolved and not (degraded or status.is_fallback)
 
 
 def with_failed_check(

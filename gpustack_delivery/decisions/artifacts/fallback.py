@@ -3,7 +3,8 @@
 Such an artifact is called a fallback, and the worker keeps asking the hub to confirm its digest.
 The pause between requests grows with the age of the fallback, so that an air-gapped cluster sends
 few useless requests. If a node reports a failed download, a Pod is probably waiting for the model,
-and the pause is shortened to between one and ten minutes.
+and the pause is shortened to between one and ten minutes. It is also at most ten minutes for an
+artifact that is not entitled to the nodes' copies, which is useless until the hub answers.
 """
 
 from typing import Final
@@ -12,10 +13,10 @@ from gpustack_delivery.api_types.artifact import (
     DEGRADED,
     HUB_UNREACHABLE,
     ArtifactStatus,
-    DigestSource,
 )
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, holds
 from gpustack_delivery.decisions.artifacts.artifact_conditions import with_degraded
+from gpustack_delivery.decisions.entitlement import is_withheld
 from gpustack_delivery.errors import ResolutionReason
 
 QUIET_SECONDS: Final = 120.0
@@ -32,11 +33,6 @@ NO_COPY: Final = f"no node has this model and the hub could not be reached; {NO_
 _UNREACHABLE: Final = Condition(HUB_UNREACHABLE, TRUE, "NoAnswer", FALLBACK_NOTE)
 
 
-def is_fallback(status: ArtifactStatus) -> bool:
-    """Return whether the digest comes from `spec.expectedDigest` and no hub has confirmed it."""
-    return status.resolved is not None and status.resolved.digest_source is DigestSource.EXPECTED
-
-
 def idle_pause(status: ArtifactStatus, now: float, interval_seconds: float) -> float:
     """Return the seconds to wait before an artifact's unreachable hub is asked again.
 
@@ -49,17 +45,18 @@ def idle_pause(status: ArtifactStatus, now: float, interval_seconds: float) -> f
 def due(status: ArtifactStatus, planned: float, asked_at: float) -> float:
     """Return when to ask the hub again about an artifact that fell back to its expected digest.
 
-    That is `planned`, or sooner if the hub is unreachable and a node's download has failed.
+    That is `planned`, or sooner if the hub is unreachable and Pods cannot do without it.
     """
-    if not (status.nodes.failed and _is_hub_unreachable(status)):
+    if not ((status.nodes.failed or is_withheld(status)) and _is_hub_unreachable(status)):
         return planned
-    pause = max(_SHORTEST_SECONDS, min(_age(status, asked_at) / 10, _LONGEST_NEEDED_SECONDS))
+    shortest = _SHORTEST_SECONDS if status.nodes.failed else QUIET_SECONDS
+    pause = max(shortest, min(_age(status, asked_at) / 10, _LONGEST_NEEDED_SECONDS))
     return min(planned, asked_at + pause)
 
 
 def with_availability(status: ArtifactStatus, now: float) -> ArtifactStatus:
     """Update a fallback's Degraded condition from its node counts, if its hub is unreachable."""
-    away = is_fallback(status) and status.is_resolved and _is_hub_unreachable(status)
+    away = status.is_fallback and status.is_resolved and _is_hub_unreachable(status)
     if away:
         return with_hub_unreachable(status, now)
     return status

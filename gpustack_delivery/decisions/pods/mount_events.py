@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from gpustack_delivery.decisions.authorization import is_about_artifact
-from gpustack_delivery.decisions.node.access import is_access_refusal
+from gpustack_delivery.decisions.entitlement import is_access_refusal
 
 
 @dataclass(frozen=True, slots=True)

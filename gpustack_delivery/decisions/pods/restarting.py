@@ -27,8 +27,7 @@ from gpustack_delivery.decisions.artifacts.connection_changes import (
     REFUSED_AFTER_CHANGE,
     failed_connection_check,
 )
-from gpustack_delivery.decisions.artifacts.fallback import is_fallback
-from gpustack_delivery.decisions.node.reporting import is_untrusted
+from gpustack_delivery.decisions.entitlement import is_withheld
 from gpustack_delivery.decisions.pods.claims import claim_name
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes, used_model_volumes
 from gpustack_delivery.decisions.readiness import never_mounts, refusal
@@ -102,7 +101,7 @@ class Restarts:
     def hindrances(self, namespace: str, needs: PodNeeds) -> Iterator[Hindrance]:
         """Yield what would keep a running Pod from being started again."""
         for volume in needs.volumes:
-            found = self._of_volume(namespace, needs.node, volume)
+            found = self._of_volume(namespace, volume)
             if found:
                 yield Hindrance(*found, volume)
         # A deleted claim stays while Pods use it, so its artifact is still resolved. But Kubernetes
@@ -139,9 +138,7 @@ class Restarts:
         served = any(pod.peer_port for pod in self.plugins)
         return len({pod.node for pod in self.plugins}) > 1 and not (enabled and served)
 
-    def _of_volume(
-        self, namespace: str, node: str, volume: VolumeAttributes
-    ) -> tuple[Obstacle, str] | None:
+    def _of_volume(self, namespace: str, volume: VolumeAttributes) -> tuple[Obstacle, str] | None:
         """Follow a mount: the plugin's authorization, kubelet's Secret, and then the delivery."""
         name = volume.artifact
         artifact = self.artifacts.get((namespace, name))
@@ -155,10 +152,8 @@ class Restarts:
         of_secret = self._of_secret(namespace, volume, artifact)
         if of_secret:
             return of_secret
-        store = self.stores.get(node)
-        digest = status.digest
-        if is_fallback(status) and store and digest and is_untrusted(store.status, digest):
-            why = f"{name} has only an expectedDigest, which no longer gives access to the copy"
+        if is_withheld(status):
+            why = f"{name} has only an expectedDigest, and nothing entitles its namespace any more"
             return Obstacle.DIGEST_UNTRUSTED, why
         return self._of_delivery(name, status)
 
@@ -176,7 +171,7 @@ class Restarts:
         if self.is_deleted(SECRETS, volume.secret, namespace):
             return Obstacle.SECRET_DELETED, f"{secret} does not exist"
         # Only peers deliver a fallback, and they ask for no credential.
-        if not (isinstance(source, RemoteSource) and source.secret_name) or is_fallback(status):
+        if not (isinstance(source, RemoteSource) and source.secret_name) or status.is_fallback:
             return None
         if self.is_empty(source.kind, volume.secret, namespace):
             return Obstacle.SECRET_EMPTIED, f"{secret} has no credential for a download"
@@ -189,6 +184,6 @@ class Restarts:
         if failed_connection_check(status) == REFUSED_AFTER_CHANGE:
             return Obstacle.REVOCATION_DUE, f"the next revalidation will revoke {name}"
         # Behind an air gap, an artifact is healthy although no source answers.
-        if (is_degraded or is_fallback(status)) and status.nodes.ready == 1 and self._lacks_peers:
+        if (is_degraded or status.is_fallback) and status.nodes.ready == 1 and self._lacks_peers:
             return Obstacle.NO_SOURCE, f"only one node has {name}, and peer sync is off"
         return None

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Container, Set
 from dataclasses import dataclass, replace
 
-from gpustack_delivery.api_types.allowed_namespaces import EVERYONE
 from gpustack_delivery.errors import HostError, NotReadyError, as_host_error
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.ports import Mounts
@@ -98,7 +97,7 @@ class Handler:
         with trees.hold(digest) as tree:  # the check that a mount makes
             if trees.checker.stopping:
                 raise NotReadyError("the plugin is stopping")
-            mountable = tree is not None and trees.allowed_namespaces(digest) == EVERYONE
+            mountable = tree is not None
             if mountable:
                 self.cache.record_import(digest)
         return mountable

@@ -20,6 +20,7 @@ from gpustack_delivery.api_types.resources import (
 )
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.admission import Denial
+from gpustack_delivery.decisions.entitlement import is_entitled
 from gpustack_delivery.decisions.pods.claims import claim_name, claimed, inline_source
 from gpustack_delivery.decisions.pods.client_home import AT_HOME_LABEL, suspects
 from gpustack_delivery.decisions.pods.preference import (
@@ -152,8 +153,8 @@ class WarmNodes:
         `kubectl apply`, or if the cluster runs Karpenter.
 
         The digest is taken from the artifact and never from the volume. Otherwise a tenant could
-        learn which nodes hold any digest just by naming it in a Pod. An expected digest that the
-        hub has not confirmed does count, because an air-gapped cluster has no other kind.
+        learn which nodes hold any digest just by naming it in a Pod. For the same reason, an
+        expected digest counts only if the artifact is entitled to the model.
 
         Raises:
             KubeError: a lookup failed.
@@ -171,8 +172,9 @@ class WarmNodes:
             if not object_name_problem(name)
         ]
         artifacts = filter(None, (result() for result in pending))
-        resolved = (one.status.digest for one in artifacts if one.status.is_resolved)
-        digests = dict.fromkeys(filter(None, resolved))
+        statuses = (one.status for one in artifacts)
+        usable = (one.digest for one in statuses if one.is_resolved and is_entitled(one))
+        digests = dict.fromkeys(filter(None, usable))
         spec = copy.deepcopy(review.new_spec)
         prefer(spec, review.new.get("metadata") or {}, map(self._hostnames, digests))
         if spec == review.new_spec:

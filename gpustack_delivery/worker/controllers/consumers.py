@@ -22,6 +22,7 @@ from gpustack_delivery.api_types.consumers import (
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import PODS, Json, Resource
 from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.decisions.entitlement import is_entitled
 from gpustack_delivery.decisions.pods.consuming import (
     MountedArtifact,
     PodOwner,
@@ -177,7 +178,7 @@ class Consumers(Reconciler):
         labels = {key[1]: node.labels for key, node in informers.nodes.items().items()}
         hostnames = {}
         for mount in mounts:
-            if mount.digest:
+            if mount.digest and is_entitled(mount.artifact.status):
                 nodes = holders(mount.digest, copies, with_driver)
                 named = [node for node in nodes if HOSTNAME in labels.get(node, {})]
                 hostnames[mount.digest] = [labels[node][HOSTNAME] for node in named]

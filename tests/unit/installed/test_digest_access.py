@@ -106,15 +106,19 @@ def test_a_hub_outage_gives_no_other_namespace_a_private_model(
     installation.until(lambda: not any(unrestartable(installation).values()), "none counts")
 
 
-def test_a_copy_that_arrived_for_a_namespace_stays_trusted_there(
+def test_a_revoked_namespace_does_not_get_its_model_back_by_its_digest(
     installation: Installation,
 ) -> None:
-    expect(installation, "team-a", MODEL_SCOPE)
-    installation.cluster.client.delete(API, "ModelArtifact", "own", namespace="team-a")
-    assert installation.mounted("second", "named", "team-a") == FILES
-    installation.clock.advance(RESYNC_SECONDS)
-    installation.cluster.settle()
-    assert unrestartable(installation)["DigestUntrusted"] == 0
+    client = installation.cluster.client
+    create(installation, "Secret", "hub", "team-b", data=secret_data({"token": "hf_a"}))
+    own = client.get(API, "ModelArtifact", "own", namespace="team-a")
+    create(installation, "ModelArtifact", "proof", "team-b", spec=own["spec"])
+    installation.resolved("proof", "team-b")
+    assert installation.mounted("earlier", "proof", "team-b", node="node-b") == FILES
+    client.delete("v1", "Secret", "hub", namespace="team-b")
+    expect(installation, "team-b", MODEL_SCOPE)
+    for node in ("node-b", "node-c"):
+        refused_pod(installation, node)
 
 
 def test_a_pod_counts_as_soon_as_the_artifact_that_proved_its_digest_is_deleted(
@@ -160,7 +164,7 @@ def test_a_pod_counts_and_stops_counting_as_soon_as_an_artifact_resolves(
     until_counted(0)
 
 
-def test_a_node_without_a_valid_configuration_trusts_no_digest_and_says_so(
+def test_a_node_without_a_valid_configuration_trusts_no_digest(
     installation: Installation,
 ) -> None:
     installation.set_settings({"model-store-trust-expected-digest": "true"})
@@ -169,8 +173,6 @@ def test_a_node_without_a_valid_configuration_trusts_no_digest_and_says_so(
     installation.set_settings({"model-artifact-ca-bundle": "missing"})
     installation.cluster.settle()
     refused_pod(installation, "node-a")
-    installation.cluster.settle()
-    assert unrestartable(installation)["DigestUntrusted"] == 1
 
 
 def test_an_empty_secret_does_not_count_if_no_node_would_use_it(installation: Installation) -> None:
@@ -208,7 +210,6 @@ def test_a_private_model_stays_private_when_a_peer_copies_it_by_digest(
     for namespace in ("team-a", "team-b"):
         expect(installation, namespace, MODEL_SCOPE)
     refused_pod(installation, "node-a")
-    installation.cluster.client.delete(API, "ModelArtifact", "own", namespace="team-a")
     assert installation.mounted("second", "named", "team-a", node="node-b") == FILES
     for node in ("node-b", "node-c"):
         refused_pod(installation, node)

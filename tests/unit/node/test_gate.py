@@ -4,10 +4,11 @@ import json
 from pathlib import Path
 
 import pytest
+import yaml
 
 from gpustack_delivery.__main__ import main
-from gpustack_delivery.api_types.resources import Json
-from gpustack_delivery.decisions.node.access import REFUSAL
+from gpustack_delivery.api_types.resources import MODEL_GRANTS, Json
+from gpustack_delivery.decisions.entitlement import REFUSAL
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import NodeHarness
 
@@ -42,54 +43,52 @@ def test_joining_another_namespaces_download_gives_no_access_to_its_tree(
     node.hub.gate.clear()
     node.publish(digest, token="a")
     eventually(lambda: node.hub.fetching == 1, "the download")
-    assert ask(node, digest)[0] != "OK"
+    assert ask(node, digest) == REFUSED
     node.hub.gate.set()
     node.mount(digest, token="a")
     assert ask(node, digest) == REFUSED
+
+
+def test_a_download_leaves_its_namespace_no_right(node: NodeHarness, digest: str) -> None:
+    node.mount(digest, token="a")
     withdraw_proof(node)
+    eventually(lambda: node.publish(digest, "again") == REFUSED, "the refusal")
     node.restart()
-    assert ask(node, digest) == REFUSED
-    assert node.publish(digest, "same-namespace") == ("OK", "")
+    assert node.publish(digest, "after-a-restart") == REFUSED
 
 
-def test_an_import_opens_a_tree_to_all_namespaces_only_if_it_has_the_files(
-    node: NodeHarness, digest: str, tmp_path: Path
+def test_an_import_opens_its_model_to_nobody_and_says_how_to_grant_it(
+    node: NodeHarness, digest: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.mount(digest, token="a")
     cache = ["--cache-root", str(node.cache), str(tmp_path / "medium")]
     assert main(["export", *cache]) == 0
-    (config,) = (tmp_path / "medium").rglob("config.json")
-    config.parent.chmod(0o755)
-    config.rename(tmp_path / "aside")
-    assert main(["import", *cache]) == 1
-    assert ask(node, digest) == REFUSED
-    (tmp_path / "aside").rename(config)
+    capsys.readouterr()
     assert main(["import", *cache]) == 0
+    assert ask(node, digest) == REFUSED
+    _, _, example = capsys.readouterr().err.partition("\n\n")
+    node.kube.put(MODEL_GRANTS, yaml.safe_load(example.replace("NAMESPACE", "team-b")))
     node.advance_until(lambda: ask(node, digest) == ("OK", ""))
-    node.restart()
-    assert node.publish(digest, "later", namespace="team-b") == ("OK", "")
 
 
 @pytest.mark.parametrize(
-    ("fields", "while_named", "afterwards"),
+    "fields",
     [
-        ({"attempt": 0}, True, True),
-        ({"attempt": 1, "source": "Peer"}, False, True),
-        ({"attempt": 1, "source": "Hub"}, False, False),
+        {"attempt": 0},
+        {"attempt": 1, "source": "Peer"},
+        {"attempt": 0, "audience": {"scope": "Everyone"}},
+        {"attempt": 1, "audience": {"scope": "Namespaces", "namespaces": ["team-b"]}},
     ],
-    ids=["imported", "from-a-peer", "from-the-hub"],
 )
-def test_access_to_a_tree_of_an_earlier_release_is_inferred_from_its_marker(
-    node: NodeHarness, digest: str, fields: Json, *, while_named: bool, afterwards: bool
+def test_no_marker_of_an_earlier_release_gives_access(
+    node: NodeHarness, digest: str, fields: Json
 ) -> None:
     node.mount(digest, token="a")
     node.stop()
     path = node.tree(digest).with_name("marker")
     marker = json.loads(path.read_text())
-    del marker["audience"], marker["source"]
+    del marker["source"], marker["writer"]
     path.write_text(json.dumps(marker | fields))
-    node.start()
-    assert (ask(node, digest)[0] == "OK") is while_named
     withdraw_proof(node)
-    node.restart()
-    assert (ask(node, digest)[0] == "OK") is afterwards
+    node.start()
+    assert ask(node, digest) == REFUSED

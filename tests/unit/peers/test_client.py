@@ -45,7 +45,7 @@ def peers(tmp_path: Path) -> Iterator[PeerClient]:
 def test_a_valid_listing_is_accepted(peers: PeerClient) -> None:
     body = json.dumps({"entries": [GOOD]}).encode()
     with Origin(lambda seen, wire: wire.respond(200, body)) as origin:
-        assert peers.listing(origin.url, DIGEST)[0].digest == DIGEST
+        assert peers.listing(origin.url, DIGEST).digest == DIGEST
 
 
 @pytest.mark.parametrize("answer", ANSWERS)

@@ -38,8 +38,8 @@ from gpustack_delivery.cli.doctor.pods.facts import (
 from gpustack_delivery.cli.doctor.statuses import LARGER_DISK
 from gpustack_delivery.cli.doctor.workloads import RESTART_OUTDATED
 from gpustack_delivery.cli.other_volumes import OtherVolumes
+from gpustack_delivery.decisions.entitlement import REFUSAL_REMEDY
 from gpustack_delivery.decisions.health import NO_PLUGIN, NODE_DOWN, is_stranded
-from gpustack_delivery.decisions.node.access import REFUSAL_REMEDY
 from gpustack_delivery.decisions.node.reporting import NEVER_FITS, is_stalled
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
 from gpustack_delivery.decisions.pods.restarting import Obstacle, PodNeeds, Restarts

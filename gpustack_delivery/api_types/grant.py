@@ -1,0 +1,35 @@
+"""ModelGrant: an administrator's permission for one namespace to use one model by its digest."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Self
+
+from gpustack_delivery.api_types.metadata import Metadata
+from gpustack_delivery.api_types.resources import MODEL_GRANTS, Json
+from gpustack_delivery.api_types.wire import Wire
+
+
+@dataclass(frozen=True, slots=True)
+class GrantSpec(Wire):
+    """Who is granted which model."""
+
+    namespace: str
+    manifest_digest: str
+
+    def to_object(self) -> Json:
+        """Return a new ModelGrant. Its name follows from the spec, so it is created only once."""
+        name = f"{self.namespace}-{self.manifest_digest.removeprefix('sha256:')[:16]}"
+        return MODEL_GRANTS.type_meta | {"metadata": {"name": name}, "spec": self.to_wire()}
+
+
+@dataclass(frozen=True, slots=True)
+class ModelGrant:
+    """A ModelGrant as the API server holds it."""
+
+    metadata: Metadata
+    spec: GrantSpec
+
+    @classmethod
+    def from_wire(cls, body: Mapping[str, Any]) -> Self:
+        """Parse the Kubernetes object from its JSON."""
+        return cls(Metadata.from_wire(body), GrantSpec.from_wire(body.get("spec") or {}))
