@@ -1,13 +1,11 @@
-# Every target works alone on a fresh machine with Python 3.11 or later, which fetches 3.15 if need be, and repeats without a rebuild.
-PYTHON ?= python3
+# Every target works alone on a fresh machine with Linux and Python 3.15, and repeats without a rebuild. PYTHON= names that Python.
 VENV   := .venv
 BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 DEMO   := .venv-demo
 ENGINES := .venv-engines
-LOWEST := .venv-lowest
-PROJECT_PYTHON = $(PYTHON) tools/project_python.py
-MAKE_VENV = $(PROJECT_PYTHON) --venv
+FIND_PYTHON := sh tools/python.sh
+MAKE_VENV := $(FIND_PYTHON) -m venv
 PYTEST := $(BIN)/python -m pytest
 # The tests share two workers. Those of `make test` often wait, so it takes more to fill two cores.
 QUICK_WORKERS := $(or $(WORKERS),3)
@@ -37,7 +35,7 @@ ON_processes := $(PYTEST) spec_tests -n $(WORKERS) --dist worksteal --tb=no -rN 
 ON_cluster   := $(BIN)/python -m tests.cluster.enter $(BIN)/python -m spec_tests.targets.cluster.run
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo changed test gate periodic check quick slow unit emulator huggingface spec user lowest cluster-test cluster-newest cluster-oldest conformance promises go-example go-reports go-edits engines cluster cluster-down cluster-life cluster-recipes cgroup-v2 tutorial kind kind-down kind-anew mutants bench bench-release network bench-scale soak soak-full upgrades walk docs site figures stubs kubernetes-schema lock release publish workflows clean
+.PHONY: help setup demo changed test gate release-checks periodic check quick slow unit emulator huggingface spec user cluster-test cluster-newest cluster-oldest conformance promises go-example go-reports go-edits engines cluster cluster-down cluster-life cluster-recipes cgroup-v2 tutorial kind kind-down kind-anew mutants bench bench-release network bench-scale soak soak-full upgrades walk docs site figures stubs kubernetes-schema lock release publish workflows clean
 
 # ---- Start
 
@@ -72,7 +70,7 @@ test: $(READY) ## run lint, types, the quick tests and the specification; needs 
 	@$(BIN)/python -m tests.gate test $(THEN)
 
 clean: ## remove everything that the targets have made in this checkout
-	rm -rf $(VENV) $(DEMO) $(ENGINES) $(LOWEST) .venv-python .venv-release build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .coverage-data
+	rm -rf $(VENV) $(DEMO) $(ENGINES) .venv-release build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .coverage-data
 
 # ---- Parts of the tests
 
@@ -157,7 +155,7 @@ go-edits: $(READY)
 
 # If .venv is missing or out of date, which takes minutes to mend, it first names all that the cluster lacks.
 cluster: ## start a real Kubernetes of two nodes with the chart and a model; needs Linux and root
-	@$(MAKE) --no-print-directory --question $(READY) || $(PROJECT_PYTHON) -S -m tests.cluster.programs
+	@$(MAKE) --no-print-directory --question $(READY) || $(FIND_PYTHON) -S -m tests.cluster.programs
 	@$(MAKE) --no-print-directory --silent $(READY)
 	$(BIN)/python -m tests.cluster up
 
@@ -220,17 +218,6 @@ upgrades: $(READY)
 walk: $(READY)
 	$(BIN)/python -m tests.writers $(WALK_ARGS)
 
-$(LOWEST)/.ready: requirements/lowest.lock .python-version
-	@$(MAKE_VENV) $(LOWEST)
-	$(LOWEST)/bin/python -m tests.progress pip $(LOWEST)/bin/python -m pip install --disable-pip-version-check --no-compile --only-binary :all: --require-hashes -r $<
-	$(LOWEST)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps -e .
-	@touch $@
-
-# The tests meet HTTP, TLS, hashes and Kubernetes' client, and the demo gRPC and metrics. The real servers are beside .venv only.
-lowest: $(LOWEST)/.ready
-	$(LOWEST)/bin/python -m gpustack_delivery demo --generated
-	$(LOWEST)/bin/python -m pytest -q -n $(WORKERS) --ignore=tests/unit/sources/real $(addprefix tests/unit/,host net sources kube)
-
 huggingface: $(READY)
 	$(PYTEST) tests/unit/demo -m online
 
@@ -278,12 +265,10 @@ kubernetes-schema:
 LOCK = uv pip compile -q --universal --python-version 3.15 --generate-hashes --no-emit-index-url --custom-compile-command "make lock" $(LOCK_ARGS)
 lock:
 	$(LOCK) --extra dev -o requirements/dev.lock pyproject.toml requirements/build.in
-	$(LOCK) --resolution lowest-direct --extra test -o requirements/lowest.lock pyproject.toml
 	$(LOCK) -c requirements/dev.lock -o requirements/run.lock pyproject.toml
 	$(LOCK) -c requirements/dev.lock --extra demo -o requirements/demo.lock pyproject.toml
 	$(LOCK) -c requirements/dev.lock -o requirements/build.lock requirements/build.in
 	$(LOCK) -o requirements/release.lock requirements/release.in
-	$(subst 3.15,3.11,$(LOCK)) -o requirements/uv.lock requirements/uv.in
 	$(LOCK) -c requirements/dev.lock --extra spec -o requirements/engines.lock pyproject.toml requirements/engines.in
 
 # ---- Releasing
@@ -291,8 +276,11 @@ lock:
 gate: $(READY) ## run what every release needs (PARTS=); needs root, Docker and up to two hours
 	@$(BIN)/python -m tests.gate gate $(if $(HOSTED),--hosted) $(PARTS)
 
-periodic: $(READY) ## run the stalest of the longer checks that fit into MINUTES=100, or PIECES=; needs root
-	@$(BIN)/python -m tests.gate periodic $(if $(HOSTED),--hosted) $(if $(MINUTES),--minutes $(MINUTES)) $(PIECES)
+release-checks: $(READY) ## run the long checks that are due before a release (PARTS=), and store their results
+	@$(BIN)/python -m tests.gate release-checks $(PARTS)
+
+periodic: $(READY)
+	@$(BIN)/python -m tests.gate periodic $(if $(HOSTED),--hosted) $(PARTS)
 
 release: $(READY) ## build the wheel, the chart, the image and their checksums into dist/
 	BUILDER="$(BUILDER)" .ci/release
@@ -303,4 +291,4 @@ publish:
 
 workflows:
 	actionlint
-	shellcheck .ci/*
+	shellcheck .ci/* tools/*.sh

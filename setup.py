@@ -9,6 +9,8 @@ from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
 PACKAGE = Path("gpustack_delivery")
+# This refuses an older Python, which pip does only after it has run this file.
+runpy.run_path(str(PACKAGE / "__init__.py"))
 VERSION = runpy.run_path(str(PACKAGE / "version.py"))
 
 

@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v7.0.1
         with:
           persist-credentials: false
-          # Some tests start earlier releases.
+          # Some tests start the previous release.
           fetch-depth: 0
       - uses: actions/setup-python@v7.0.0
         with:

@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v7.0.1
         with:
           persist-credentials: false
-          # Some tests start earlier releases.
+          # Some tests start the previous release.
           fetch-depth: 0
       - uses: actions/setup-python@v7.0.0
         with:
@@ -29,21 +29,17 @@ jobs:
           init-shell: none
       - run: .ci/on-a-runner .ci/run
 
-  # The README's two commands, as the runner's ordinary user. With an older Python, they first fetch ours.
-  python:
+  # The README's two commands, as the runner's ordinary user.
+  readme:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
-    strategy:
-      fail-fast: false
-      matrix:
-        version: ["3.11", "3.15"]
     steps:
       - uses: actions/checkout@v7.0.1
         with:
           persist-credentials: false
       - uses: actions/setup-python@v7.0.0
         with:
-          python-version: ${{ matrix.version }}
+          python-version-file: .python-version
       - run: make demo
       - run: make test
 

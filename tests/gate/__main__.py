@@ -1,6 +1,6 @@
 """Runs targets of the Makefile, goes on after a failure, and ends with a table.
 
-`changed` and `test` fail if a part failed. `gate` and `periodic` also fail if one could not run.
+`changed` and `test` fail if a part failed. The others also fail if one could not run.
 """
 
 import argparse
@@ -9,7 +9,6 @@ import re
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -19,7 +18,7 @@ from gpustack_delivery.terminal import Parser
 from tests.clients import BESIDE
 from tests.gate import changed, records
 from tests.gate.checkout import changed_files, clean_commit
-from tests.gate.parts import GATE, PERIODIC, PIECE_MINUTES, TEST, Part
+from tests.gate.parts import GATE, PERIODIC, RELEASE_CHECKS, TEST, Part
 from tests.gate.runner import Outcome, Result, Runner, lacking, output_folder, say
 from tests.gate.storing import store_reports
 
@@ -45,8 +44,8 @@ _NARROWING: Final = (
 
 With CLUSTER_NAME, the tests would use a running cluster, of any version and with any installation.
 """
-_RECORDS: Final = Part("periodic")
-"""The gate's look at the stored results of the periodic pieces, which runs no command."""
+_RECORDS: Final = Part("release-checks")
+"""The gate's look at the stored results of the release checks, which runs no command."""
 
 
 class _Refused(Exception):
@@ -79,9 +78,9 @@ def _run_tests(parts: Sequence[Part]) -> int:
 
 
 def _gate(args: argparse.Namespace) -> int:
-    parts = _chosen([_RECORDS, *GATE], args)
+    parts = _chosen([_RECORDS, *GATE], args.names, hosted=args.hosted)
     commit = clean_commit(with_results=True)
-    runner = _release_runner(parts)
+    runner = _strict_runner(parts)
     found = {part: _read_records() if part == _RECORDS else runner.run(part) for part in parts}
     _print_table(found)
     if runner.interrupted:
@@ -98,69 +97,75 @@ def _gate(args: argparse.Namespace) -> int:
 
 
 def _read_records() -> Result:
-    """Print each periodic piece's last result, and fail if one of them is due."""
-    say("\n==== the stored results of `make periodic`")
-    due = [piece for piece in PERIODIC if records.why_due(piece)]
-    for piece in PERIODIC:
-        record = records.load(piece)
-        if record and piece not in due:
-            last = f"{record.outcome} on {record.date[:10]} at {record.commit}, {record.cpu}"
-            say(f"{piece.name:16}{last}")
-        else:
-            say(f"{piece.name:16}DUE, {piece.minutes} minutes: {records.why_due(piece)}")
-    if not due:
-        return Result(Outcome.PASSED)
-    minutes = sum(piece.minutes for piece in due)
-    return Result(Outcome.FAILED, note=f"{len(due)} due: make periodic MINUTES={minutes}")
+    """Print each release check's last result, and fail if one of them is due."""
+    say("\n==== the stored results of `make release-checks`")
+    for check in RELEASE_CHECKS:
+        if why := records.why_due(check):
+            say(f"{check.name:16}DUE, {check.minutes} minutes: {why}")
+        elif record := records.load(check):
+            say(f"{check.name:16}{record.outcome} at {record.commit}")
+    if due := _due():
+        return Result(Outcome.FAILED, note=f"{len(due)} due: make release-checks")
+    return Result(Outcome.PASSED)
 
 
-def _periodic(args: argparse.Namespace) -> int:
-    pieces = records.stalest_first(_chosen(PERIODIC, args))
+def _due() -> list[Part]:
+    return [check for check in RELEASE_CHECKS if records.why_due(check)]
+
+
+def _release_checks(args: argparse.Namespace) -> int:
+    checks = _chosen(RELEASE_CHECKS, args.names) if args.names else _due()
     commit = clean_commit()
     if not commit:
         raise _Refused("each result names its commit: first commit all changes")
-    runner = _release_runner(pieces)
-    ends = time.monotonic() + 60 * args.minutes
+    runner = _strict_runner(checks)
     found = {}
-    for piece in pieces:
-        # A minute is lent, or a piece would not fit into exactly its own budget.
-        fits = time.monotonic() + 60 * (piece.minutes - 1) < ends
-        if args.names or (fits and not runner.interrupted and not lacking(piece)):
-            found[piece] = _run_piece(runner, piece, commit)
-            if clean_commit() != commit:
-                say("No further piece runs, because files have changed: see `git status`.")
-                break
-    if not found:
-        raise _Refused(f"no piece that can run here fits into {args.minutes} minutes")
+    for check in checks:
+        found[check] = _run_and_store(runner, check, commit)
+        if clean_commit() != commit:
+            say("No further check runs, because files have changed: see `git status`.")
+            break
     _print_table(found)
-    due = [piece.name for piece in PERIODIC if records.why_due(piece)]
-    say(f"Commit the changes under docs/. Due before a release: {', '.join(due) or 'nothing'}.")
+    due = ", ".join(check.name for check in _due()) or "nothing"
+    say(f"Commit any changes under docs/. Due before a release: {due}.")
+    return _exit_status(runner, found)
+
+
+def _run_and_store(runner: Runner, check: Part, commit: str) -> Result:
+    """Run a release check and store what it found. One that did not run keeps its last result."""
+    shutil.rmtree(output_folder(check), ignore_errors=True)
+    result = runner.run(check)
+    if result.outcome == Outcome.NOT_RUN:
+        return result
+    if clean_commit() != commit:
+        return replace(result, outcome=Outcome.NOT_RUN, note=f"the files differ from {commit}")
+    if result.outcome.is_a_pass and store_reports(check):
+        pages = runner.run(Part("docs"))
+        if not pages.outcome.is_a_pass:
+            return replace(result, outcome=Outcome.NOT_RUN, note="`make docs` did not pass")
+    records.store(check, result, commit)
+    return result
+
+
+def _periodic(args: argparse.Namespace) -> int:
+    parts = _chosen(PERIODIC, args.names, hosted=args.hosted)
+    runner = _strict_runner(parts)
+    found = {part: runner.run(part) for part in parts}
+    _print_table(found)
+    return _exit_status(runner, found)
+
+
+def _exit_status(runner: Runner, found: Mapping[Part, Result]) -> int:
     if runner.interrupted:
         return _INTERRUPTED
     return int(not all(result.outcome.is_a_pass for result in found.values()))
 
 
-def _run_piece(runner: Runner, piece: Part, commit: str) -> Result:
-    """Run a periodic piece and store what it found. One that did not run keeps its last result."""
-    shutil.rmtree(output_folder(piece), ignore_errors=True)
-    result = runner.run(piece)
-    if result.outcome == Outcome.NOT_RUN:
-        return result
-    if clean_commit() != commit:
-        return replace(result, outcome=Outcome.NOT_RUN, note=f"the files differ from {commit}")
-    if result.outcome.is_a_pass and store_reports(piece):
-        pages = runner.run(Part("docs"))
-        if not pages.outcome.is_a_pass:
-            return replace(result, outcome=Outcome.NOT_RUN, note="`make docs` did not pass")
-    records.store(piece, result, commit)
-    return result
-
-
-def _chosen(table: Sequence[Part], args: argparse.Namespace) -> list[Part]:
-    """Return the parts of a table that the command line asks for."""
-    _require_known(args.names, [part.name for part in table])
-    named = [part for part in table if part.name in args.names or not args.names]
-    return [part for part in named if not (args.hosted and part.not_hosted)]
+def _chosen(table: Sequence[Part], names: Sequence[str], *, hosted: bool = False) -> list[Part]:
+    """Return the named parts of a table, or all, without any that a `hosted` runner cannot do."""
+    _require_known(names, [part.name for part in table])
+    named = [part for part in table if part.name in names or not names]
+    return [part for part in named if not (hosted and part.not_hosted)]
 
 
 def _require_known(names: Sequence[str], known: Sequence[str]) -> None:
@@ -168,7 +173,7 @@ def _require_known(names: Sequence[str], known: Sequence[str]) -> None:
         raise _Refused(f"there is no {unknown[0]!r}: there are {', '.join(dict.fromkeys(known))}")
 
 
-def _release_runner(parts: Sequence[Part]) -> Runner:
+def _strict_runner(parts: Sequence[Part]) -> Runner:
     """Return a runner for long checks, and say now, not hours later, which of them cannot start."""
     # `make setup` has put programs such as kubectl beside the interpreter.
     os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), str(BESIDE)])
@@ -205,11 +210,13 @@ def main() -> int:
     test.set_defaults(run=_test)
     gate = commands.add_parser("gate", help="what every release runs")
     gate.set_defaults(run=_gate)
-    periodic = commands.add_parser("periodic", help="the stalest of the longer checks")
-    periodic.add_argument("--minutes", type=int, default=PIECE_MINUTES, help="the time to fill")
+    release = commands.add_parser("release-checks", help="the long checks that a release needs")
+    release.set_defaults(run=_release_checks)
+    periodic = commands.add_parser("periodic", help="the checks that block nothing")
     periodic.set_defaults(run=_periodic)
-    for command in (gate, periodic):
+    for command in (gate, release, periodic):
         command.add_argument("names", nargs="*", metavar="NAME", help="run these, and no other")
+    for command in (gate, periodic):
         command.add_argument("--hosted", action="store_true", help="only what GitHub's runners can")
     args = parser.parse_args()
     try:

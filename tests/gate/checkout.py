@@ -14,13 +14,13 @@ _RESULTS: Final = (
     "docs/reference",
     "docs/rules",
 )
-"""What the periodic checks write. Other pages are their input: some run the manual's commands."""
+"""What the release checks and `make figures` write. Other pages are the input of some tests."""
 
 
 def clean_commit(*, with_results: bool = False) -> str:
     """Return the commit that is checked out, or "" if there is none or the files differ from it.
 
-    Unless `with_results`, the stored results of the periodic checks may differ.
+    Unless `with_results`, the stored results of checks may differ.
     """
     paths = [] if with_results else [f":!{path}" for path in _RESULTS]
     try:

@@ -1,7 +1,7 @@
-"""The tables of all checks: the parts of `make gate`, and the pieces of `make periodic`.
+"""The tables of all checks. `GATE` and `RELEASE_CHECKS` can block a release, and `PERIODIC` cannot.
 
 The budgets are for two shared cores. A fast host stays within the gate's, and a slow one uses them
-up. Together they fill its limit, so a new part has to displace one into the periodic table.
+up. Together they fill its limit, so a new part has to displace one.
 """
 
 from dataclasses import dataclass, replace
@@ -11,8 +11,6 @@ GATE_MINUTES: Final = 120
 """The limit for `make gate` in a fresh clone."""
 SETUP_MINUTES: Final = 5
 """The share of that limit for `make setup`."""
-PIECE_MINUTES: Final = 100
-"""The limit for one periodic piece."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +20,7 @@ class Part:
     Args:
         minutes: its budget, or 0 if it has none.
         make: the arguments of its `make` command, if they are more than its name. `{output}` is a
-            folder for conformance reports, which are stored if it is a periodic piece.
+            folder for conformance reports, which are stored if it is a release check.
         needs: what it cannot start without: a name of `spec_tests.needs`, or a program on PATH.
         not_hosted: why a runner of GitHub cannot do it; "" if it can.
         level: a level that its report, `{output}/report.json`, has to show as met.
@@ -48,7 +46,7 @@ def _on_kind(name: str, minutes: int, arguments: str) -> Part:
 
 
 def _share_of_kind(name: str, minutes: int, tests: str) -> Part:
-    """Return a piece whose report becomes a share of the stored report of the suite on kind."""
+    """Return a check whose report becomes a share of the stored report of the suite on kind."""
     return _on_kind(name, minutes, f"{tests} --report {{output}}/{name}")
 
 
@@ -83,7 +81,7 @@ GATE: Final = (
     Part("cluster-newest", 9, needs=_MOUNTS),
     Part("cluster-oldest", 4, needs=_MOUNTS),
     Part("upgrade-cluster", 6, "cluster-life PYTEST_ARGS='-k an_upgrade_and_a_rollback'", _MOUNTS),
-    Part("upgrade-plugins", 1, "upgrades", _MOUNTS),
+    Part("upgrades", 1, needs=_MOUNTS),
     Part("conformance", 13, needs=_MOUNTS),
     _benchmark("bench-release", 20, "bench-release", *_LINKS),
     replace(_on_kind("kind-core", 22, "--level core --report {output}"), level="core"),
@@ -96,15 +94,20 @@ KIND: Final = (
     _share_of_kind("kind-prefetch", 55, "--part worker -m 'not overlaps' -k prefetch"),
     _share_of_kind("kind-worker", 90, "--part worker -m 'not overlaps' -k 'not prefetch'"),
 )
-"""The pieces that together run the whole suite on kind."""
+"""The checks that together run the whole suite on kind."""
 
-PERIODIC: Final = (
+RELEASE_CHECKS: Final = (
     Part("cluster-life", 60, needs=_MOUNTS),
     Part("mutants", 70),
     Part("soak-full", 70, needs=_MOUNTS),
-    Part("upgrades", 25, needs=_MOUNTS),
+    Part("report", 15, "conformance PYTEST_ARGS=--spec-report={output}/gpustack-delivery", _MOUNTS),
+    Part("go-reports", 15, "go-reports REPORTS={output}", _GO),
+    *KIND,
+)
+"""What is too long for the gate, and has to pass once between two releases."""
+
+PERIODIC: Final = (
     Part("coverage", 70, needs=_MOUNTS),
-    Part("lowest", 5),
     Part("walk", 5),
     # `slow` runs the smaller fleets.
     Part("network", 10, """network PYTEST_ARGS="-k '33-nodes or 200-nodes'" """),
@@ -119,13 +122,10 @@ PERIODIC: Final = (
     ),
     Part("promises", 20, needs=_MOUNTS),
     Part("go-edits", 45, needs=_GO),
-    Part("go-reports", 15, "go-reports REPORTS={output}", _GO),
-    Part("report", 15, "conformance PYTEST_ARGS=--spec-report={output}/gpustack-delivery", _MOUNTS),
-    *KIND,
     _benchmark("figures-xet", 12, "figures PIECE=xet"),
     _benchmark("figures-node", 45, "figures PIECE=node", *_LINKS, *_BUCKETS, *_OTHER_TOOLS),
     _benchmark("figures-fleets", 75, "figures PIECE=fleets", *_LINKS, "iptables"),
     _benchmark("figures-large", 45, "figures PIECE=large", *_BUCKETS, "cc"),
     _benchmark("figures-pods", 30, "cluster-down figures PIECE=pods", "docker-registry", "runc"),
 )
-"""What has to pass once between two releases. Of equally stale pieces, the earlier runs first."""
+"""What runs on a schedule. No result is stored, and no release waits for one."""

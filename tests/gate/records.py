@@ -1,11 +1,6 @@
-"""The last result of each periodic piece, in a file of its own that is committed."""
+"""The last result of each release check, in a file of its own that is committed."""
 
 import json
-import os
-import platform
-import re
-import time
-from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
@@ -19,7 +14,7 @@ FOLDER: Final = Path("docs/checks")
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One run of a periodic piece.
+    """One run of a release check.
 
     Args:
         previous_release: the newest release at that time. It is compared instead of the commit,
@@ -28,65 +23,38 @@ class Record:
 
     outcome: str
     note: str
-    seconds: int
     commit: str
     previous_release: str
-    date: str
-    cpu: str
 
 
-def load(piece: Part) -> Record | None:
-    """Return a piece's last result, or None if it has never run."""
+def load(check: Part) -> Record | None:
+    """Return a check's last result, or None if it has never run."""
     try:
-        return Record(**json.loads(_file(piece).read_text("utf-8")))
+        return Record(**json.loads(_file(check).read_text("utf-8")))
     except FileNotFoundError:
         return None
 
 
-def store(piece: Part, result: Result, commit: str) -> None:
-    """Atomically replace a piece's last result."""
-    record = Record(
-        outcome=result.outcome,
-        note=result.note,
-        seconds=round(result.seconds),
-        commit=commit,
-        previous_release=LATEST_VERSION,
-        date=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-        cpu=_cpu(),
-    )
+def store(check: Part, result: Result, commit: str) -> None:
+    """Atomically replace a check's last result."""
+    record = Record(result.outcome, result.note, commit, LATEST_VERSION)
     FOLDER.mkdir(parents=True, exist_ok=True)
     draft = FOLDER / "draft"
     draft.write_text(json.dumps(asdict(record), indent=1) + "\n", "utf-8")
-    draft.replace(_file(piece))
+    draft.replace(_file(check))
 
 
-def why_due(piece: Part) -> str:
-    """Return why a piece has to run before the next release, or "" if it need not."""
-    record = load(piece)
+def why_due(check: Part) -> str | None:
+    """Return why a check has to run before the next release, or None if it need not."""
+    record = load(check)
     if record is None:
         return "no result is stored"
     if not Outcome(record.outcome).is_a_pass:
         return f"it failed at {record.commit}"
     if record.previous_release != LATEST_VERSION:
         return f"it has not passed since {LATEST_VERSION}"
-    return ""
+    return None
 
 
-def stalest_first(pieces: Iterable[Part]) -> list[Part]:
-    """Return first the pieces that are due and then the others, each from the oldest result."""
-
-    def freshness(piece: Part) -> tuple[bool, str]:
-        record = load(piece)
-        return not why_due(piece), record.date if record else ""
-
-    return sorted(pieces, key=freshness)
-
-
-def _file(piece: Part) -> Path:
-    return FOLDER / f"{piece.name}.json"
-
-
-def _cpu() -> str:
-    named = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text("utf-8"))
-    model = named[1] if named else platform.machine()
-    return f"{os.cpu_count()} cores of {model}"
+def _file(check: Part) -> Path:
+    return FOLDER / f"{check.name}.json"

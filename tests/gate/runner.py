@@ -67,7 +67,7 @@ def _is_met(need: str) -> bool:
 
 def output_folder(part: Part) -> Path:
     """Return the folder in which a check leaves its conformance reports."""
-    return Path("build/periodic", part.name)
+    return Path("build/checks", part.name)
 
 
 def command_of(part: Part) -> str:

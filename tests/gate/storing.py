@@ -1,4 +1,4 @@
-"""Stores the conformance reports of a periodic piece in docs/."""
+"""Stores the conformance reports of a release check in docs/."""
 
 import shutil
 import tempfile
@@ -15,24 +15,24 @@ from tests.gate.runner import output_folder, say
 _REPORTS: Final = Path("docs") / submitted.FOLDER
 _ON_KIND: Final = _REPORTS / "gpustack-delivery-cluster.json"
 _SHARES: Final = records.FOLDER / "kind-shares"
-"""Where the reports of the pieces on kind wait for each other, which may take several machines."""
+"""Where the reports of the checks on kind wait for each other, which may take several machines."""
 
 
-def store_reports(piece: Part) -> bool:
-    """Store each report that a piece has left, under its folder's name; return if there was any."""
-    reports = sorted(output_folder(piece).glob("*/report.json"))
-    folder = _SHARES if piece in KIND else _REPORTS
+def store_reports(check: Part) -> bool:
+    """Store each report that a check has left, under its folder's name; return if there was any."""
+    reports = sorted(output_folder(check).glob("*/report.json"))
+    folder = _SHARES if check in KIND else _REPORTS
     for report in reports:
         folder.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(report, folder / f"{report.parent.name}.json")
-    if piece in KIND:
+    if check in KIND:
         _merge_shares()
     return bool(reports)
 
 
 def _merge_shares() -> None:
     """Replace the stored report of the suite on kind, if all of its shares are there and agree."""
-    shares = [_SHARES / f"{piece.name}.json" for piece in KIND]
+    shares = [_SHARES / f"{check.name}.json" for check in KIND]
     if absent := [share.stem for share in shares if not share.exists()]:
         say(f"{_ON_KIND} stays as it is until these have passed: {', '.join(absent)}.")
         return

@@ -6,6 +6,8 @@
 Each round runs both sides of a comparison, and the result is the median of the rounds' ratios. The
 exit status is 1 if a limit is missed, or if another tool stays several times slower than usual. The
 plugin uses kernel mounts, so this needs root.
+
+With --release, a time fails only if every round is over a quarter slower than the previous release.
 """
 
 import argparse
@@ -18,7 +20,6 @@ import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -55,7 +56,7 @@ from tests.performance.bench import Bench, Disturbed
 from tests.performance.builds import ROOT, Build
 from tests.performance.rows import MeasuredRow
 from tests.performance.scenarios import SCENARIOS
-from tests.performance.verdicts import Measurement, decide
+from tests.performance.verdicts import Measurement, decide, for_a_release
 
 _WIDTH: Final = 160  # a table that wraps cannot be copied into a page
 MEASUREMENTS: Mapping[str, Measurement] = {
@@ -89,18 +90,18 @@ MEASUREMENTS: Mapping[str, Measurement] = {
     "revision": revisions.second,
     "start": starting.to_ready,
 }
-FOR_A_RELEASE: Final = {
-    "far shards": 1,
-    "far file": 1,
-    "xet, 4 shards": 1,
-    "one file of 1 GiB, https": 3,
-    "5000 files of 4 KiB, http": 3,
-    "memory by shape": 1,
-    "hits": 5,
-    "resume": 1,
-    "fleet": 1,
-}
-"""The measurements that a release must pass, with their rounds: one where links set the time."""
+FOR_A_RELEASE: Final = (
+    "far shards",
+    "far file",
+    "xet, 4 shards",
+    "one file of 1 GiB, https",
+    "5000 files of 4 KiB, http",
+    "memory by shape",
+    "hits",
+    "resume",
+    "fleet",
+)
+"""The measurements that a release must pass. Each gets one round, and more while it is in doubt."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -133,9 +134,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             Build.of(ROOT),
         )
         previous = _previous(options.previous, bench.folder / "previous")
-        for name, rounds in chosen.items():
+        for measure in chosen:
             try:
-                results = decide(MEASUREMENTS[name], replace(bench, rounds=rounds), previous)
+                results = decide(measure, bench, previous)
             except Disturbed as error:
                 bench.not_run(str(error))
                 ok, results = False, []
@@ -170,8 +171,8 @@ def _tmpfs(folder: str) -> Iterator[None]:
         subprocess.run(["umount", "--lazy", folder], check=True)  # noqa: S603, S607 - on PATH
 
 
-def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, dict[str, int]]:
-    """Return the options, and the chosen measurements with their numbers of rounds."""
+def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, list[Measurement]]:
+    """Return the options, and the chosen measurements."""
     parser = Parser(prog="python -m tests.performance", description="benchmark model delivery")
     parser.add_argument("--json", action="store_true", help="print one JSON object at the end")
     rounds = whole_number(1, 1000)
@@ -191,7 +192,8 @@ def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, dict[
     options = parser.parse_args(arguments)
     if options.release:
         options.previous = options.previous or LATEST_COMMIT
-        return options, FOR_A_RELEASE
+        options.rounds = 1
+        return options, [for_a_release(MEASUREMENTS[name]) for name in FOR_A_RELEASE]
     chosen = set()
     for word in options.only or [""]:
         matches = (
@@ -200,7 +202,7 @@ def _options(arguments: Sequence[str] | None) -> tuple[argparse.Namespace, dict[
         if not matches:
             parser.error(f"--only {word!r} is in no measurement's name: {'; '.join(MEASUREMENTS)}")
         chosen.update(matches)
-    return options, {name: options.rounds for name in MEASUREMENTS if name in chosen}
+    return options, [measure for name, measure in MEASUREMENTS.items() if name in chosen]
 
 
 def _fraction(text: str) -> float:

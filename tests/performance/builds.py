@@ -1,7 +1,6 @@
 """What a benchmark runs: the code of a checkout, configured by the values of a chart."""
 
 import compileall
-import re
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -16,8 +15,6 @@ from tests.cluster.releases import released
 ROOT: Final = Path(__file__).parents[2]
 SETTINGS_STREAMS: Final = int(DOWNLOAD_CONCURRENCY.default)
 """The number of streams that a node has unless the chart or a user chooses another."""
-_TLS_RECORDS: Final = "gpustack_delivery/net/tls_records.py"
-_NEWEST_PYTHON: Final = re.compile(r"(?m)^_NEWEST_PYTHON\b.*$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +38,7 @@ class Build:
     @classmethod
     def of_commit(cls, commit: str, folder: Path) -> Build:
         """Extract a commit into a folder, and return its plugin with its chart's defaults."""
-        _allow_fast_tls(released(ROOT, folder, commit))
+        released(ROOT, folder, commit)
         compileall.compile_dir(folder / "gpustack_delivery", quiet=1)
         return cls.of(folder)
 
@@ -69,14 +66,3 @@ class Build:
         """Return the words that make a plugin's command run this code with these flags."""
         flags = shlex.join(f"--{name}={value}" for name, value in self.flags.items())
         return ("env", f"PYTHONPATH={self.checkout}", "sh", "-c", f'exec "$@" {flags}', "sh")
-
-
-def _allow_fast_tls(earlier: Path) -> None:
-    """Let an earlier release take its fast TLS path on the Pythons on which this checkout does.
-
-    It had that path in its own image. Without it, it would be a baseline that hides a regression.
-    """
-    file = earlier / _TLS_RECORDS
-    if file.exists():
-        (today,) = _NEWEST_PYTHON.findall((ROOT / _TLS_RECORDS).read_text("utf-8"))
-        file.write_text(_NEWEST_PYTHON.sub(today, file.read_text("utf-8")), "utf-8")

@@ -17,13 +17,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from gpustack_delivery.__main__ import main as run
+from gpustack_delivery.download.range_reader import RangeReader
 from gpustack_delivery.httpd import writing
 from gpustack_delivery.store.workers import CHECKPOINT_BYTES, Pool, Workers
-
-try:
-    from gpustack_delivery.download.range_reader import RangeReader
-except ModuleNotFoundError:  # This also runs the earlier release that the benchmark compares with.
-    from gpustack_delivery.download.reading import Reading as RangeReader
 
 COMPILER: Final = "cc"
 _ACCOUNTS: Final = struct.Struct("4q")

@@ -27,7 +27,6 @@ from tests.performance.scenarios import SMALL, Scenario, serve_scenario
 from tests.performance.testbed import MIB, Testbed, start_testbed
 
 _VALUES: Final = "values-large-nodes.yaml"
-_RELEASE, _RELEASE_COMMIT = "0.3.0", "d8739b4"
 _SHARDS: Final = Scenario("64 x 2 MiB", 64, 2 * MIB, tls=False)
 _ONE_FILE: Final = Scenario("1 x 192 MiB", 1, 192 * MIB, tls=False)
 _RELAYED: Final = Scenario("8 x 128 MiB", 8, 128 * MIB, tls=False)
@@ -136,17 +135,14 @@ def interpreter(bench: Bench) -> list[MeasuredRow]:
     if not shutil.which(gil.COMPILER):
         bench.not_run(f"not installed: {gil.COMPILER}")
         return []
-    with bench.scratch() as folder:
-        before = _relay(bench, Build.of_commit(_RELEASE_COMMIT, folder))
     defaults, large = _relay(bench, bench.build), _relay(bench, bench.build.with_values(_VALUES))
-    held = [[each.nanoseconds / 1e6] for each in (large, before)]
-    other = [[each.other_nanoseconds / 1e6] for each in (large, before)]
     takes = Row("takes of the GIL for the bytes, with the defaults", "per GiB", at_most=7000)
-    rest = Row("GIL held for requests, polls and the rest", "ms per GiB", _RELEASE, at_most=1)
+    held = Row("GIL held for the bytes", "ms per GiB", tracked=True)
+    rest = Row("GIL held for requests, polls and the rest", "ms per GiB", tracked=True)
     return [
         takes.max_of([defaults.takes]),
-        Row("GIL held for the bytes", "ms per GiB", _RELEASE, at_most=0.5).compare(*held),
-        rest.compare(*other),
+        held.median_of([large.nanoseconds / 1e6]),
+        rest.median_of([large.other_nanoseconds / 1e6]),
     ]
 
 

@@ -3,6 +3,9 @@
 A limit applies to the ratio of our value to the baseline (`peer`), or to our value if there is no
 baseline. It must hold on any CPU, so a time is limited only against a baseline from the same round,
 and that is never another tool. Rows without a limit are informational.
+
+A comparison with the previous release misses its limit only if every round does. Noise slows single
+rounds, whereas a slower build is slower in all of them.
 """
 
 from collections.abc import Sequence
@@ -45,11 +48,15 @@ class MeasuredRow:
 
     @property
     def checked_value(self) -> float:
-        """Return the value that the limit applies to: the median of the rounds' ratios, or ours."""
+        """Return the value that the limit applies to: ours, or a ratio to the baseline's.
+
+        That is the best round's ratio against the previous release, and otherwise the median.
+        """
         if not self.their_values:
             return self.ours
         pairs = zip(self.our_values, self.their_values, strict=True)
-        return median(our / other for our, other in pairs)
+        ratios = [our / other for our, other in pairs]
+        return min(ratios) if self.row.peer == PREVIOUS else median(ratios)
 
     @property
     def missed(self) -> bool:
@@ -58,7 +65,9 @@ class MeasuredRow:
 
     @property
     def doubtful(self) -> bool:
-        """Return whether this is a median near or beyond its limit, which more rounds may move."""
+        """Return whether more rounds may change the verdict."""
+        if self.row.peer == PREVIOUS:
+            return self.missed
         return not self.by_maximum and self._beyond(margin=_NEAR)
 
     def _beyond(self, *, margin: float) -> bool:
@@ -119,8 +128,13 @@ class Row:
             return
         if self.peer.startswith(_OTHER_TOOLS):
             raise ValueError(f"{self.name}: a comparison with another tool may have no limit")
-        if not self.peer and {"s", "ms"} & set(self.unit.replace("/", " ").split()):
+        if not self.peer and self.is_timed:
             raise ValueError(f"{self.name}: limit a time against a baseline from the same round")
+
+    @property
+    def is_timed(self) -> bool:
+        """Return whether the quantity is a time or a rate, which a busy machine changes."""
+        return not {"s", "ms"}.isdisjoint(self.unit.replace("/", " ").split())
 
     def compare(self, ours: Sequence[float], theirs: Sequence[float]) -> MeasuredRow:
         """Return this row with our value and the baseline's from each round."""

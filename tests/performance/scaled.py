@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from gpustack_delivery.__main__ import main as run
+from gpustack_delivery.decisions.node import streams
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.store.workers import Workers
 
@@ -52,10 +53,8 @@ def main() -> int:
     ):
         defaults: Any = owner.__init__.__kwdefaults__
         defaults[name] //= divisor
-    # Releases up to 0.5.0 lack this module.
-    if streams := sys.modules.get("gpustack_delivery.decisions.node.streams"):
-        for name in ("MODEST_MEMORY_BYTES", "MODEST_BYTES_PER_SECOND"):
-            setattr(streams, name, getattr(streams, name) // divisor)
+    for name in ("MODEST_MEMORY_BYTES", "MODEST_BYTES_PER_SECOND"):
+        setattr(streams, name, getattr(streams, name) // divisor)
     if disk_bytes_per_second:
         os.fsync = _SlowDisk(disk_bytes_per_second).fsync  # type: ignore[assignment]
     return run(sys.argv[4:])

@@ -9,14 +9,10 @@ from tests.performance.bench import Bench
 from tests.performance.builds import Build
 from tests.performance.rows import PREVIOUS, MeasuredRow, Row
 
-MOST_SLOWDOWN: Final = 1.12
-"""As far from an equal build as from one that is a quarter slower."""
+MOST_SLOWDOWN: Final = 1.25
 FURTHER_ROUNDS: Final = 2
-RELEASE_ROUNDS_FACTOR: Final = 5
-"""How many times its planned rounds a comparison with a release may take.
-
-On shared cores, two runs of one build often differ by more than `MOST_SLOWDOWN`.
-"""
+SLOWER_ROUNDS: Final = 5
+"""In how many rounds, at least, a time has to be beyond `MOST_SLOWDOWN` before it fails."""
 
 Measurement = Callable[[Bench], list[MeasuredRow]]
 
@@ -53,9 +49,21 @@ def decide(measure: Measurement, bench: Bench, previous: Build | None) -> list[M
     return rows
 
 
+def for_a_release(measure: Measurement) -> Measurement:
+    """Return a measurement whose times have no limit but the previous release's.
+
+    Counts and bytes keep their limits. A time's bound from the same round is too noisy for a gate.
+    """
+
+    def without_limit(found: MeasuredRow) -> MeasuredRow:
+        return replace(found, row=replace(found.row, at_most=None, at_least=None))
+
+    return lambda bench: [without_limit(one) if one.row.is_timed else one for one in measure(bench)]
+
+
 def _most_rounds(row: Row, bench: Bench) -> int:
     if row.peer == PREVIOUS:
-        return bench.rounds * RELEASE_ROUNDS_FACTOR
+        return SLOWER_ROUNDS
     return bench.rounds + FURTHER_ROUNDS
 
 

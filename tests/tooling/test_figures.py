@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from gpustack_delivery.net import tls_records
 from tests.chart.charts import DEFAULTS
 from tests.performance import contenders, xet
 from tests.performance.__main__ import FOR_A_RELEASE, MEASUREMENTS
@@ -18,7 +17,7 @@ from tests.performance.builds import ROOT, Build
 from tests.performance.contenders import HubRepository
 from tests.performance.rows import PREVIOUS, Row
 from tests.performance.scenarios import Scenario
-from tests.performance.verdicts import decide
+from tests.performance.verdicts import decide, for_a_release
 from tests.performance.xet_hub import XetHub
 from tools import chart, figures, measure
 
@@ -51,42 +50,35 @@ def beside_a_release(ours: list[float]) -> dict:
     ("ours", "ok"),
     [
         pytest.param([10.2], True, id="an equal build"),
-        pytest.param([12.5] * 5, False, id="a quarter slower"),
-        pytest.param(
-            [11, 12.5, 12.5, 12.5, 12.5], False, id="a quarter slower, with one lucky round"
-        ),
-        pytest.param([13, 10, 10], True, id="an equal build, with one disturbed round"),
-        pytest.param([13, 13, 10, 10, 10], True, id="an equal build, with two disturbed rounds"),
+        pytest.param([12.5], True, id="exactly a quarter slower"),
+        pytest.param([12.6] * 5, False, id="over a quarter slower in every round"),
+        pytest.param([20, 20, 20, 20, 12], True, id="with four disturbed rounds"),
     ],
 )
-def test_a_time_near_or_beyond_its_limit_gets_more_rounds_before_it_decides(ours, ok):
+def test_a_time_fails_only_if_every_round_is_over_a_quarter_slower_than_the_release(ours, ok):
     found = beside_a_release(ours)
     assert (found["ok"], found["rounds"]) == (ok, len(ours))
 
 
-def test_the_rounds_of_a_comparison_with_a_release_grow_with_the_planned_ones():
-    def measurement(bench: Bench):
-        seconds = 10 if bench.build is EARLIER else 12.5
-        return [Row("a download", "s", tracked=True).median_of([seconds])]
+def test_only_counts_and_bytes_keep_their_own_limits_for_a_release():
+    def measurement(_: Bench):
+        return [
+            Row("a fleet", "s", "one node", at_most=1.3, tracked=True).compare([20], [10]),
+            Row("its work", "CPU s", "a floor", at_most=1.3).compare([20], [10]),
+            Row("hashing", "GiB/s", "hashlib", at_least=0.95).compare([1], [2]),
+            Row("sent", "MiB", "the model", at_most=1.05).compare([20], [10]),
+            Row("requests", "per file", at_most=1).max_of([2]),
+        ]
 
-    _, found = decide(measurement, replace(BENCH, rounds=3), EARLIER)
-    assert (found.missed, len(found.our_values)) == (True, 15)
+    rows = decide(for_a_release(measurement), BENCH, EARLIER)
+    assert [found.row.name for found in rows if found.missed] == ["sent", "requests"]
+    assert [found.row.name for found in rows if found.row.peer == PREVIOUS] == ["a fleet"]
 
 
 def test_a_row_with_another_baseline_asks_for_only_two_more_rounds():
     row = Row("a download", "s", "one node", at_most=1.3)
     (found,) = decide(lambda _: [row.compare([14], [10])], BENCH, EARLIER)
     assert (found.missed, len(found.our_values)) == (True, 3)
-
-
-def test_an_earlier_release_reads_tls_as_fast_as_it_did_on_its_own_python(tmp_path, monkeypatch):
-    file = tmp_path / "gpustack_delivery/net/tls_records.py"
-    file.parent.mkdir(parents=True)
-    file.write_text("_NEWEST_PYTHON: Final = (3, 14)\n")
-    shutil.copytree(ROOT / "chart", tmp_path / "chart")
-    monkeypatch.setattr("tests.performance.builds.released", lambda *_: tmp_path)
-    Build.of_commit("earlier", tmp_path)
-    assert file.read_text() == f"_NEWEST_PYTHON: Final = {tls_records._NEWEST_PYTHON}\n"
 
 
 @pytest.mark.parametrize(

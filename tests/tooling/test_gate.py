@@ -1,4 +1,4 @@
-"""Tests `make test`, `make gate` and `make periodic`, with stubs for the targets that they run."""
+"""Tests `make test`, `make gate` and the longer checks, with stubs for the targets they run."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from spec_tests.report.verdicts import TestResult as Result
 from spec_tests.report.verdicts import judge
 from spec_tests.report.writer import write
 from spec_tests.waiting import eventually
-from tests.gate.parts import GATE, KIND, PERIODIC, TEST, Part
+from tests.gate.parts import GATE, KIND, PERIODIC, RELEASE_CHECKS, TEST, Part
 from tests.gate.runner import lacking
 from tests.repository.tree import ROOT
 
@@ -88,18 +88,18 @@ class Checkout:
     def head(self) -> str:
         return self._git("rev-parse", "HEAD")[:12]
 
-    def record(self, piece: str) -> dict[str, str]:
-        return json.loads((self.folder / f"docs/checks/{piece}.json").read_text())
+    def record(self, check: str) -> dict[str, str]:
+        return json.loads((self.folder / f"docs/checks/{check}.json").read_text())
 
-    def edit_record(self, piece: str, **fields: str) -> None:
-        text = json.dumps(self.record(piece) | fields)
-        (self.folder / f"docs/checks/{piece}.json").write_text(text)
+    def edit_record(self, check: str, **fields: str) -> None:
+        text = json.dumps(self.record(check) | fields)
+        (self.folder / f"docs/checks/{check}.json").write_text(text)
 
     def script(self, target: str, text: str) -> None:
         (self.work / target).write_text(text)
 
     def core_on_kind(self, verdict: str) -> None:
-        folder, report = "build/periodic/kind-core", json.dumps({"levels": {"core": verdict}})
+        folder, report = "build/checks/kind-core", json.dumps({"levels": {"core": verdict}})
         self.script("kind-anew", f"mkdir -p {folder}; echo '{report}' >{folder}/report.json")
 
     def start(self, *arguments: str, missing: str = "", patch: str = "") -> subprocess.Popen[str]:
@@ -141,127 +141,112 @@ def test_make_test_goes_on_after_a_failure(checkout: Checkout) -> None:
     assert "\ncheck FAILED\nquick passed\n" in output
 
 
-def test_the_gate_passes_once_every_periodic_piece_has(checkout: Checkout) -> None:
+def test_the_gate_passes_once_every_release_check_has(checkout: Checkout) -> None:
     status, output = checkout.run("gate")
     assert status == 1
     assert len(checkout.ran) == len(GATE)
-    assert f"\nperiodic FAILED {len(PERIODIC)} due: make periodic MINUTES=" in output
+    assert f"\nrelease-checks FAILED {len(RELEASE_CHECKS)} due: make release-checks\n" in output
 
-    assert checkout.run("periodic")[0] == 0
+    assert checkout.run("release-checks")[0] == 0
     checkout.commit()
     status, output = checkout.run("gate")
     assert status == 0
     assert output.endswith(f"The gate has passed at {checkout.head}.\n")
 
 
-def test_a_piece_that_last_failed_or_predates_the_release_fails_the_gate(checkout) -> None:
-    checkout.run("periodic")
+def test_a_check_that_last_failed_or_predates_the_release_is_due(checkout: Checkout) -> None:
+    checkout.run("release-checks")
     checkout.script("mutants", "false")
-    assert checkout.run("periodic", "mutants")[0] == 1
-    checkout.edit_record("walk", previous_release="0.0.1")
-    status, output = checkout.run("gate", "periodic")
+    assert checkout.run("release-checks", "mutants")[0] == 1
+    checkout.edit_record("soak-full", previous_release="0.0.1")
+    status, output = checkout.run("gate", "release-checks")
     assert status == 1
     assert f"\nmutants DUE, 70 minutes: it failed at {checkout.head}\n" in output
-    assert "\nwalk DUE, 5 minutes: it has not passed since " in output
+    assert "\nsoak-full DUE, 70 minutes: it has not passed since " in output
     assert output.count("DUE") == 2
+    checkout.run("release-checks")
+    assert checkout.ran == ["mutants", "soak-full"]
 
 
-def test_a_result_names_its_commit_date_and_cpu(checkout: Checkout) -> None:
-    assert checkout.run("periodic", "walk")[0] == 0
-    record = checkout.record("walk")
-    assert (record["outcome"], record["commit"]) == ("passed", checkout.head)
-    assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ", record["date"])
-    assert record["cpu"].startswith(f"{os.cpu_count()} cores of ")
+def test_a_periodic_check_that_fails_stores_nothing_and_blocks_no_release(checkout) -> None:
+    checkout.run("release-checks")
+    checkout.commit()
+    checkout.script("coverage", "false")
+    status, output = checkout.run("periodic")
+    assert (status, len(checkout.ran)) == (1, len(PERIODIC))
+    assert "\ncoverage FAILED\nwalk passed\n" in output
+    assert checkout.run("gate")[1].endswith(f"The gate has passed at {checkout.head}.\n")
 
 
-def test_the_stalest_pieces_that_fit_run_first(checkout: Checkout) -> None:
-    checkout.run("periodic")
-    checkout.edit_record("mutants", date="2001")
-    checkout.edit_record("lowest", date="2002")
-    checkout.edit_record("walk", date="2003")
-    checkout.edit_record("engines", date="9999", outcome="FAILED")
-    assert checkout.run("periodic", "--minutes=10")[0] == 0
-    assert checkout.ran[:3] == ["engines", "lowest", "walk"]
-    assert "mutants" not in checkout.ran
-
-
-def test_the_time_that_a_piece_took_is_not_given_to_another(checkout: Checkout) -> None:
-    an_hour_for_each = """
-import pathlib, types
-ran = pathlib.Path("work/ran")
-hours = lambda: len(set(ran.read_text().split()) - {"Makefile"})
-gate.time = types.SimpleNamespace(monotonic=lambda: 3600 * hours())
-"""
-    assert checkout.run("periodic", "--minutes=90", patch=an_hour_for_each)[0] == 0
-    assert checkout.ran == ["cluster-life", "upgrades"]
-
-
-def test_a_piece_that_cannot_run_keeps_its_last_result(checkout: Checkout) -> None:
-    checkout.run("periodic", "go-edits", "cluster-life")
-    before = checkout.record("go-edits"), checkout.record("cluster-life")
+def test_a_check_that_cannot_run_keeps_its_last_result(checkout: Checkout) -> None:
+    checkout.run("release-checks", "go-reports", "cluster-life")
+    before = checkout.record("go-reports"), checkout.record("cluster-life")
     checkout.commit()
     checkout.script("cluster-life", f"{_PYTEST} -k skips")
-    status, output = checkout.run("periodic", "go-edits", "cluster-life", missing="go")
+    status, output = checkout.run("release-checks", "go-reports", "cluster-life", missing="go")
     assert status == 1
-    assert "\ngo-edits not run needs go\n" in output
-    assert (checkout.record("go-edits"), checkout.record("cluster-life")) == before
+    assert "\ngo-reports not run needs go\n" in output
+    assert (checkout.record("go-reports"), checkout.record("cluster-life")) == before
 
 
 def test_a_result_is_stored_only_for_the_files_of_a_commit(checkout: Checkout) -> None:
-    checkout.script("walk", "touch new-file")
-    assert "\nwalk not run the files differ from " in checkout.run("periodic", "walk")[1]
+    checkout.script("soak-full", "touch new-file")
+    assert (
+        "\nsoak-full not run the files differ from "
+        in checkout.run("release-checks", "soak-full")[1]
+    )
     assert not (checkout.folder / "docs").exists()
-    status, output = checkout.run("periodic", "walk")
+    status, output = checkout.run("release-checks", "soak-full")
     assert (status, checkout.ran) == (2, [])
     assert "first commit all changes" in output
     assert "but not for one commit" in checkout.run("gate", "check")[1]
 
 
-def test_no_piece_runs_once_its_result_could_not_be_stored(checkout: Checkout) -> None:
-    checkout.script("lowest", "touch new-file")
-    status, output = checkout.run("periodic", "lowest", "walk")
-    assert (status, checkout.ran) == (1, ["lowest"])
-    assert "No further piece runs" in output
+def test_no_check_runs_once_its_result_could_not_be_stored(checkout: Checkout) -> None:
+    checkout.script("mutants", "touch new-file")
+    status, output = checkout.run("release-checks", "mutants", "soak-full")
+    assert (status, checkout.ran) == (1, ["mutants"])
+    assert "No further check runs" in output
 
 
 def test_no_result_is_stored_for_a_page_that_is_not_committed(checkout: Checkout) -> None:
     (checkout.folder / "docs").mkdir()
     (checkout.folder / "docs/tutorial.md").touch()
-    assert (checkout.run("periodic", "tutorial")[0], checkout.ran) == (2, [])
+    assert (checkout.run("release-checks")[0], checkout.ran) == (2, [])
 
 
 def test_the_gate_names_no_commit_while_the_results_are_not_in_it(checkout: Checkout) -> None:
-    checkout.run("periodic")
-    assert "but not for one commit" in checkout.run("gate", "periodic")[1]
+    checkout.run("release-checks")
+    assert "but not for one commit" in checkout.run("gate", "release-checks")[1]
 
 
-def test_a_docker_without_its_engine_fails_no_piece(tmp_path: Path, monkeypatch) -> None:
+def test_a_docker_without_its_engine_fails_no_check(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    piece, client = Part("on-kind", needs=("docker",)), tmp_path / "docker"
-    assert lacking(piece) == "needs docker"
+    check, client = Part("on-kind", needs=("docker",)), tmp_path / "docker"
+    assert lacking(check) == "needs docker"
     client.touch(0o755)
     for status, expected in (1, "needs docker"), (0, ""):
         client.write_text(f"#!/bin/sh\nexit {status}\n")
-        assert lacking(piece) == expected
+        assert lacking(check) == expected
 
 
 def test_a_hosted_runner_leaves_out_kind_and_the_benchmarks(checkout: Checkout) -> None:
     for command in "periodic", "gate":
-        checkout.run(command, "--hosted")
+        _, output = checkout.run(command, "--hosted")
         assert checkout.ran
         assert not {"kind-anew", "figures", "bench-release"} & set(checkout.ran)
-    assert "make gate PARTS='periodic'" in checkout.run("gate", "--hosted")[1]
+    assert "make gate PARTS='release-checks'" in output
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interrupted_piece_cleans_up_and_earlier_results_stay(checkout, number) -> None:
+def test_an_interrupted_check_cleans_up_and_earlier_results_stay(checkout, number) -> None:
     checkout.script("mutants", _CLEANS_UP.format(python=sys.executable))
-    process = checkout.start("periodic")
-    eventually((checkout.work / "began").exists, "the piece begins")
+    process = checkout.start("release-checks")
+    eventually((checkout.work / "began").exists, "the check begins")
     (os.killpg if number == signal.SIGINT else os.kill)(process.pid, number)
     status, output = finished(process)
     assert status == 130
-    eventually((checkout.work / "cleaned").exists, "the piece cleans up")
+    eventually((checkout.work / "cleaned").exists, "the check cleans up")
     assert "\ncluster-life passed\nmutants not run interrupted\n" in output
     assert [file.name for file in checkout.folder.glob("docs/checks/*")] == ["cluster-life.json"]
 
@@ -310,29 +295,29 @@ def test_a_change_is_what_differs_from_a_commit(checkout: Checkout) -> None:
     assert (checkout.run("changed", "HEAD~")[0], checkout.ran) == (0, ["check", "quick", "unit"])
 
 
-def prepare_report(checkout: Checkout, target: str, piece: str, name: str, rules, version="1"):
-    """Let a stub target leave a report in which some rules pass, with the piece as its commit."""
+def prepare_report(checkout: Checkout, target: str, check: str, name: str, rules, version="1"):
+    """Let a stub target leave a report in which some rules pass, with the check as its commit."""
     registry = load()
     tests = [Result(f"test-{rule}", (rule,), Outcome.PASSED, 1) for rule in rules]
     info = RunInfo("cluster", "ours", version, (), "a command", 0)
-    write(checkout.work / piece / name, info, registry, judge(registry, tests, {}), piece)
-    checkout.script(target, f"mkdir -p build/periodic; cp -R work/{piece} build/periodic/")
+    write(checkout.work / check / name, info, registry, judge(registry, tests, {}), check)
+    checkout.script(target, f"mkdir -p build/checks; cp -R work/{check} build/checks/")
 
 
-def test_only_the_report_of_a_passed_piece_is_stored(checkout: Checkout) -> None:
+def test_only_the_report_of_a_passed_check_is_stored(checkout: Checkout) -> None:
     prepare_report(checkout, "conformance", "report", "gpustack-delivery", load().rules)
     script = (checkout.work / "conformance").read_text()
     checkout.script("conformance", f"{script}; false")
-    checkout.run("periodic", "report")
+    checkout.run("release-checks", "report")
     assert submitted.read(checkout.folder / "docs") == []
 
     checkout.script("conformance", script)
-    assert checkout.run("periodic", "report")[0] == 0
+    assert checkout.run("release-checks", "report")[0] == 0
     assert checkout.ran == ["conformance", "pages"]
     assert [each.stem for each in submitted.read(checkout.folder / "docs")] == ["gpustack-delivery"]
 
 
-def test_the_pieces_on_kind_make_one_report_that_names_their_commits(checkout: Checkout) -> None:
+def test_the_checks_on_kind_make_one_report_that_names_their_commits(checkout: Checkout) -> None:
     docs = checkout.folder / "docs"
     (docs / submitted.FOLDER).mkdir(parents=True)
     rules = list(load().rules)
@@ -340,7 +325,7 @@ def test_the_pieces_on_kind_make_one_report_that_names_their_commits(checkout: C
     def run(number: int, version: str = "1") -> str:
         name = KIND[number].name
         prepare_report(checkout, "kind-anew", name, name, rules[number :: len(KIND)], version)
-        status, output = checkout.run("periodic", name)
+        status, output = checkout.run("release-checks", name)
         assert status == 0
         return output
 
@@ -353,13 +338,13 @@ def test_the_pieces_on_kind_make_one_report_that_names_their_commits(checkout: C
     (merged,) = submitted.read(docs)
     assert merged.stem == "gpustack-delivery-cluster"
     assert merged.document["summary"]["passed"] == len(rules)
-    assert merged.document["suite"]["commit"] == " and ".join(piece.name for piece in KIND)
+    assert merged.document["suite"]["commit"] == " and ".join(check.name for check in KIND)
 
 
 def test_a_stored_result_does_not_mark_the_next_report_as_dirty(checkout: Checkout) -> None:
-    checkout.run("periodic", "walk")
+    checkout.run("release-checks", "soak-full")
     checkout.commit()
-    checkout.edit_record("walk", note="changed")
+    checkout.edit_record("soak-full", note="changed")
     assert origin._commit_of(checkout.folder) == checkout.head
     (checkout.folder / "Makefile").write_text("")
     assert origin._commit_of(checkout.folder) == f"{checkout.head}-dirty"

@@ -1,11 +1,11 @@
-"""The tables of `make gate` and `make periodic` keep to their limits, and lose no check."""
+"""The tables of the gate and the longer checks keep to their limits, and lose no check."""
 
 import re
 import shlex
 
 from tests.cluster.releases import LATEST_VERSION
 from tests.gate import parts
-from tests.gate.parts import GATE, PERIODIC
+from tests.gate.parts import GATE, PERIODIC, RELEASE_CHECKS
 from tests.gate.runner import command_of
 from tests.repository.tree import ROOT
 from tests.slow import SLOW
@@ -13,6 +13,7 @@ from tools import measure
 
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 TARGETS = set(re.findall(r"(?m)^([a-z][a-z0-9-]*):", MAKEFILE))
+CHECKS = (*GATE, *RELEASE_CHECKS, *PERIODIC)
 _NO_CHECKS = {
     *("help", "setup", "clean", "demo", "cluster", "bench", "bench-scale", "release", "publish"),
     *("docs", "site", "stubs", "kubernetes-schema", "lock"),
@@ -20,6 +21,7 @@ _NO_CHECKS = {
 _WITHIN_OTHER_CHECKS = {
     *("changed", "test", "gate", "periodic", "unit", "emulator", "cluster-test", "go-example"),
     *("coverage-spec", "coverage-quick", "coverage-slow", "coverage-report", "kind", "soak"),
+    "release-checks",
 }
 
 
@@ -28,12 +30,12 @@ def test_the_gates_budgets_fit_into_two_hours():
 
 
 def test_every_check_has_a_budget_and_none_is_too_long():
-    for part in (*GATE, *PERIODIC):
-        assert 0 < part.minutes <= parts.PIECE_MINUTES == 100, part.name
+    for part in CHECKS:
+        assert 0 < part.minutes <= 100, part.name
 
 
 def test_no_two_checks_have_one_name():
-    names = [part.name for part in (*GATE, *PERIODIC)]
+    names = [part.name for part in CHECKS]
     assert len(names) == len(set(names))
 
 
@@ -44,13 +46,13 @@ def test_the_gate_runs_all_that_ci_does():
 
 
 def test_the_previous_release_is_the_changelogs_newest_or_the_one_before():
-    """Otherwise the periodic results of an older release would count for ever."""
+    """Otherwise the stored results of an older release would count for ever."""
     versions = re.findall(r"(?m)^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text("utf-8"))
     assert LATEST_VERSION in versions[:2], "do the last step of docs/releasing.md"
 
 
 def test_the_tables_run_every_check_of_the_makefile():
-    words = [word for part in (*GATE, *PERIODIC) for word in shlex.split(command_of(part))[1:]]
+    words = [word for part in CHECKS for word in shlex.split(command_of(part))[1:]]
     run = {word for word in words if "=" not in word}
     assert run == TARGETS - _NO_CHECKS - _WITHIN_OTHER_CHECKS
 

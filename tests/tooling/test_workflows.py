@@ -36,7 +36,6 @@ def test_only_the_jobs_that_publish_may_write() -> None:
         ("release", "publish"),
         ("site", "deploy"),
         ("locks", "update"),
-        ("periodic", "propose"),
     }
 
 

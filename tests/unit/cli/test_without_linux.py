@@ -1,5 +1,6 @@
 """The commands for laptops work on a simulated macOS, and the others say that they need Linux."""
 
+import ast
 import hashlib
 import os
 import subprocess
@@ -159,11 +160,12 @@ main(["--version"])
     ("change", "advice"),
     [
         ("sys.platform = 'darwin'", "need Linux"),
+        ("sys.version_info = (3, 14, 0)", "needs Python 3.15, but this is 3.14."),
         ("sys.modules['ensurepip'] = None", "apt install python3."),
     ],
 )
 def test_make_says_what_is_missing_before_it_installs(tmp_path, target, change, advice):
-    """On macOS or without ensurepip, `make` fails with advice and leaves no virtual environment."""
+    """`make` fails with one line of advice, and leaves no virtual environment."""
     (tmp_path / "sitecustomize.py").write_text(f"import sys; {change}")
     venv = tmp_path / "venv"
     done = subprocess.run(  # noqa: S603 - our own target
@@ -181,12 +183,23 @@ def test_make_says_what_is_missing_before_it_installs(tmp_path, target, change, 
     assert list(tmp_path.glob("venv*")) == []
 
 
-def test_make_keeps_an_environment_of_another_python_outside_the_checkout(tmp_path):
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin" / "python").symlink_to(sys.executable)
-    (tmp_path / "lib" / "python3.11").mkdir(parents=True)
-    command = [sys.executable, ROOT / "tools" / "project_python.py", "--venv", tmp_path]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - our own script
-    assert (tmp_path / "lib" / "python3.11").is_dir()
+def test_make_refuses_an_environment_of_another_python_and_keeps_it(tmp_path):
+    (tmp_path / "lib" / "python3.14").mkdir(parents=True)
+    command = ["sh", ROOT / "tools" / "python.sh", "-m", "venv", tmp_path]
+    environment = os.environ | {"PYTHON": sys.executable}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)  # noqa: S603 - our own script
+    assert [path.name for path in tmp_path.rglob("*")] == ["lib", "python3.14"]
     assert done.returncode == 1
-    assert "name a new folder" in done.stderr
+    assert "was made with another Python" in done.stderr
+
+
+@pytest.mark.parametrize("package", ["gpustack_delivery", "emulator"])
+def test_an_older_python_gets_one_line_from_a_command(package):
+    ast.parse((ROOT / package / "__init__.py").read_text("utf-8"), feature_version=(3, 7))
+    program = f"import sys; sys.version_info = (3, 14, 0); import {package}.__main__"
+    done = subprocess.run(  # noqa: S603 - our own code
+        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    (line,) = done.stderr.splitlines()
+    assert line.startswith("gpustack-delivery needs Python 3.15, but this is ")
+    assert done.returncode == 1

@@ -1,7 +1,6 @@
 """Happy Eyeballs: connecting to a host with unreachable addresses."""
 
 import errno
-import gc
 import select
 import socket
 import threading
@@ -180,6 +179,3 @@ def test_a_connection_that_is_reset_at_once_is_closed(
     with closing(Http(environment={})) as http, pytest.raises(TransportError):
         http.call("GET", f"{scheme}://{HOST}/")
     assert {connection.fileno() for connection in made} == {-1}
-    # Older Pythons leave the TLS socket to the garbage collector. conftest.py ignores that warning,
-    # but the collection at pytest's exit would still report it.
-    gc.collect()
