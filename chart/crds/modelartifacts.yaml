@@ -376,8 +376,8 @@ spec:
                     failed; mounts still work while Resolved is True. Signed names who signed the files, if a
                     signature was verified. CredentialExpiring is there while nothing renews a credential that is
                     about to expire. CredentialMissing is there while a running Pod's volume omits the artifact's
-                    Secret, and is True if the source requires it. Entitled is there while the hub has not confirmed the
-                    expectedDigest, and says whether the namespace may use the nodes' copies.
+                    Secret, and is True if the source requires it. Withheld is there while the hub has not confirmed the
+                    expectedDigest, and is True if the namespace may not use the nodes' copies.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:

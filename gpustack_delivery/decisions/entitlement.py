@@ -6,14 +6,14 @@ needs a confirmed artifact or a ModelGrant to vouch for it.
 
 `entitlement` judges by the objects that exist at that moment, and nothing stores a right. The
 plugin asks it at every mount. The worker asks it whenever one of its inputs changes, and shows the
-answer in the artifact's Entitled condition, by which Pods are placed and models prefetched.
+answer in the artifact's Withheld condition, by which Pods are placed and models prefetched.
 """
 
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final
 
-from gpustack_delivery.api_types.artifact import ENTITLED, ArtifactStatus, ModelArtifact
+from gpustack_delivery.api_types.artifact import WITHHELD, ArtifactStatus, ModelArtifact
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, UNKNOWN, Condition, find, holds
 from gpustack_delivery.api_types.grant import GrantSpec, ModelGrant
 
@@ -27,13 +27,13 @@ REFUSAL: Final = (
 )
 NOT_ENTITLED: Final = "NotEntitled"
 UPGRADING: Final = "Upgrading"
-PENDING: Final = Condition(ENTITLED, UNKNOWN, "Pending", "the worker has not judged it yet")
+PENDING: Final = Condition(WITHHELD, UNKNOWN, "Pending", "the worker has not judged it yet")
 """Written together with every fallback, so that one without the condition is an earlier release's.
 """
 
 
 class Entitlement(StrEnum):
-    """Why an artifact may have its model; the values are reasons of the Entitled condition."""
+    """Why an artifact may have its model; the values are reasons of the Withheld condition."""
 
     PUBLIC = "Public"
     CONFIRMED = "Confirmed"
@@ -86,34 +86,34 @@ def _is_confirmed(artifact: ModelArtifact) -> bool:
     return status.is_resolved and status.resolved is not None and status.resolved.is_proved
 
 
-def entitled_condition(found: Entitlement | None, *, upgrading: bool = False) -> Condition:
-    """Return the Entitled condition of an artifact that fell back to its expected digest.
+def withheld_condition(found: Entitlement | None, *, upgrading: bool = False) -> Condition:
+    """Return the Withheld condition of an artifact that fell back to its expected digest.
 
     Args:
         upgrading: whether nodes have yet to report if an earlier release had imported the model.
     """
     if upgrading:
         message = "it is judged again when the nodes that hold the model have the new plugin"
-        return Condition(ENTITLED, TRUE if found else UNKNOWN, UPGRADING, message)
+        return Condition(WITHHELD, FALSE if found else UNKNOWN, UPGRADING, message)
     if found:
-        return Condition(ENTITLED, TRUE, found.value, _MESSAGES[found])
-    return Condition(ENTITLED, FALSE, NOT_ENTITLED, REFUSAL)
+        return Condition(WITHHELD, FALSE, found.value, _MESSAGES[found])
+    return Condition(WITHHELD, TRUE, NOT_ENTITLED, REFUSAL)
 
 
 def is_entitled(status: ArtifactStatus) -> bool:
     """Return whether the worker has found that an artifact may have its model."""
-    return not status.is_fallback or holds(status.conditions, ENTITLED)
+    condition = find(status.conditions, WITHHELD)
+    return not status.is_fallback or (condition is not None and condition.status == FALSE)
 
 
 def is_withheld(status: ArtifactStatus) -> bool:
     """Return whether the worker has found that an artifact may not have its model."""
-    condition = find(status.conditions, ENTITLED)
-    return status.is_fallback and condition is not None and condition.status == FALSE
+    return status.is_fallback and holds(status.conditions, WITHHELD)
 
 
 def predates_grants(status: ArtifactStatus) -> bool:
     """Return whether an earlier release let an artifact fall back, and it is not yet migrated."""
-    condition = find(status.conditions, ENTITLED)
+    condition = find(status.conditions, WITHHELD)
     is_unjudged = condition is None or condition.reason == UPGRADING
     return status.is_fallback and status.is_resolved and is_unjudged
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 from gpustack_delivery.api_types import prefetch as prefetches
 from gpustack_delivery.api_types.artifact import (
     DEGRADED,
-    ENTITLED,
     RESOLVED,
+    WITHHELD,
     ModelArtifact,
     NodeCounts,
 )
@@ -21,6 +21,7 @@ from gpustack_delivery.decisions.authorization import (
     MountRequest,
     authorize,
 )
+from gpustack_delivery.decisions.entitlement import is_entitled
 from gpustack_delivery.decisions.messages import count
 from gpustack_delivery.decisions.pods import status as pods
 from gpustack_delivery.decisions.pods.volumes import VolumeAttributes
@@ -116,9 +117,9 @@ def of_artifact(artifact: ModelArtifact, nodes: int = 0) -> Readiness:
     degraded = find(status.conditions, DEGRADED)
     if degraded is not None and degraded.status == TRUE and not counts.ready:
         return Readiness(Stage.WAITING, degraded.words)
-    entitled = find(status.conditions, ENTITLED)
-    if status.is_fallback and entitled and entitled.status != TRUE:
-        return Readiness(Stage.WAITING, entitled.words)
+    withheld = find(status.conditions, WITHHELD)
+    if withheld is not None and not is_entitled(status):
+        return Readiness(Stage.WAITING, withheld.words)
     stage = Stage.READY if _is_delivered(counts, nodes) else Stage.WAITING
     return Readiness(stage, f"resolved, {_describe_counts(counts)}")
 

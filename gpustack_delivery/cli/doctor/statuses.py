@@ -7,7 +7,7 @@ added later is reported without a change here.
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
-from gpustack_delivery.api_types.artifact import ENTITLED, FINALIZER, RESOLVED, SIGNED
+from gpustack_delivery.api_types.artifact import FINALIZER, RESOLVED, SIGNED
 from gpustack_delivery.api_types.conditions import (
     FALSE,
     TRUE,
@@ -50,7 +50,7 @@ from gpustack_delivery.decisions.prefetches.admission import remote_delivery_den
 from gpustack_delivery.errors import ResolutionReason
 
 _BY_NODE: Final = command("gpustack-delivery models -A --by node")
-_GOOD_IF_TRUE: Final = frozenset({READY, RESOLVED, ENTITLED, SIGNED})
+_GOOD_IF_TRUE: Final = frozenset({READY, RESOLVED, SIGNED})
 """The condition types that are healthy when True. Other types are healthy when False."""
 _PREFETCH_AT_WORK: Final = frozenset(
     {"Delivering", "Delivered", "MinReadyReached", "NotEnoughNodes", "RetentionTTLExpired"}

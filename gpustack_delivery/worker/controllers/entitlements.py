@@ -1,4 +1,4 @@
-"""Keeps the Entitled condition of the artifacts that fell back to their expected digest.
+"""Keeps the Withheld condition of the artifacts that fell back to their expected digest.
 
 It has its own queue, because the artifact controller may wait for a hub for minutes.
 
@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from gpustack_delivery.api_types.artifact import ENTITLED, ArtifactStatus, ModelArtifact
+from gpustack_delivery.api_types.artifact import WITHHELD, ArtifactStatus, ModelArtifact
 from gpustack_delivery.api_types.grant import GrantSpec, ModelGrant
 from gpustack_delivery.api_types.node_store import ModelState, NodeModelStore
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, MODEL_GRANTS
@@ -22,9 +22,9 @@ from gpustack_delivery.decisions.artifacts.artifact_conditions import (
 from gpustack_delivery.decisions.artifacts.earlier_imports import HeldCopy, was_imported
 from gpustack_delivery.decisions.entitlement import (
     UPGRADING,
-    entitled_condition,
     entitlement,
     predates_grants,
+    withheld_condition,
 )
 from gpustack_delivery.decisions.settings import TRUST_EXPECTED_DIGEST
 from gpustack_delivery.errors import AlreadyExistsError
@@ -37,7 +37,7 @@ _THREADS: Final = 2
 
 
 class Entitlements(Reconciler):
-    """The controller of the Entitled condition; keys are an artifact's namespace and name."""
+    """The controller of the Withheld condition; keys are an artifact's namespace and name."""
 
     def __init__(self, context: ControllerContext) -> None:
         informers = context.informers
@@ -93,10 +93,10 @@ class Entitlements(Reconciler):
             self._kube.update(MODEL_ARTIFACTS, written, subresource="status")
 
     def _judge(self, artifact: ModelArtifact, made: ModelGrant | None = None) -> ArtifactStatus:
-        """Return an artifact's status with its Entitled condition; `made` is a brand-new grant."""
+        """Return an artifact's status with its Withheld condition; `made` is a brand-new grant."""
         status = artifact.status
         if not status.is_fallback:
-            return without_condition(status, ENTITLED)
+            return without_condition(status, WITHHELD)
         names = (name for _, name in self._grants.keys(_spec_for(artifact)))
         found = entitlement(
             artifact,
@@ -106,7 +106,7 @@ class Entitlements(Reconciler):
         )
         upgrading = predates_grants(status) and not made
         upgrading = upgrading and any(copy.was_open is None for copy in self._copies(artifact))
-        condition = entitled_condition(found, upgrading=upgrading)
+        condition = withheld_condition(found, upgrading=upgrading)
         return with_condition(status, condition, self._clock.now())
 
     def _is_owed(self, artifact: ModelArtifact) -> bool:

@@ -20,12 +20,14 @@ from tests.unit.installed.test_digest_access import (
     refused_pod,
 )
 
+ADMISSION = "admissionregistration.k8s.io/v1"
+
 
 @pytest.fixture
 def env(installation):  # noqa: F811 - the fixture that is imported
     """An installation in which team-b expects the digest of team-a's private model on node-a."""
     expect(installation, "team-b", MODEL_SCOPE)
-    until_entitled(installation, "False/NotEntitled")
+    until_withheld(installation, "True/NotEntitled")
     return installation
 
 
@@ -33,12 +35,12 @@ def named(env):
     return env.cluster.client.get(API, "ModelArtifact", "named", namespace="team-b")
 
 
-def until_entitled(env, wanted):
+def until_withheld(env, wanted):
     def found():
         conditions = named(env)["status"]["conditions"]
-        return [f"{c['status']}/{c['reason']}" for c in conditions if c["type"] == "Entitled"]
+        return [f"{c['status']}/{c['reason']}" for c in conditions if c["type"] == "Withheld"]
 
-    env.until(lambda: found() == [wanted], f"Entitled is {wanted}", 0.1)
+    env.until(lambda: found() == [wanted], f"Withheld is {wanted}", 0.1)
 
 
 def grant(env, namespace="team-b"):
@@ -67,9 +69,9 @@ def test_a_grant_gives_the_model_until_it_is_withdrawn(env, capsys):
     assert "ask an administrator for a ModelGrant" in run_doctor(env.cluster, capsys)["artifacts"]
     name = grant(env)
     assert env.files(waiting) == FILES
-    until_entitled(env, "True/Granted")
+    until_withheld(env, "False/Granted")
     env.cluster.client.delete(API, "ModelGrant", name)
-    until_entitled(env, "False/NotEntitled")
+    until_withheld(env, "True/NotEntitled")
     refused_pod(env, "node-a")
     assert env.files(waiting) == FILES
 
@@ -78,7 +80,7 @@ def test_only_an_entitled_namespace_learns_where_the_model_is(env):
     env.until(lambda: named(env)["status"]["nodes"]["ready"], "the node reports the model")
     assert preferred_nodes(env, "before") == []
     grant(env)
-    until_entitled(env, "True/Granted")
+    until_withheld(env, "False/Granted")
     assert preferred_nodes(env, "after") == ["node-a"]
 
 
@@ -99,8 +101,8 @@ def test_a_grant_cannot_be_turned_to_another_namespace(env):
 
 def test_a_plugin_that_is_cut_off_mounts_only_public_models(env):
     grant(env)
-    env.artifact("public", "team-a")
-    env.hub.add_repository("acme/tiny", {"config.json": b"{}"})
+    env.hub.add_repository("acme/public", {"config.json": b"{}"})
+    env.artifact("public", "team-a", "acme/public")
     env.resolved("public", "team-a")
     assert env.mounted("warm", "public", "team-a")
     plugin = f"system:serviceaccount:{NAMESPACE}:gpustack-delivery-model-manager"
@@ -129,21 +131,22 @@ def as_before_the_upgrade(env, marker_fields):
     marker = json.loads(path.read_text())
     del marker["source"]
     path.write_text(json.dumps(marker | marker_fields))
+    client.delete(ADMISSION, "ValidatingWebhookConfiguration", "gpustack-delivery")
     store = client.get(API, "NodeModelStore", node.name)
     del store["status"]["formerlyOpen"]
     client.update_status(store)
     env.cluster.settle()
     artifact = named(env)
     conditions = artifact["status"]["conditions"]
-    conditions[:] = [one for one in conditions if one["type"] != "Entitled"]
+    conditions[:] = [one for one in conditions if one["type"] != "Withheld"]
     client.update_status(artifact)
-    until_entitled(env, "Unknown/Upgrading")
+    until_withheld(env, "Unknown/Upgrading")
     env.embedded.start_plugin(node)
 
 
 def test_an_upgrade_grants_an_import_once_to_the_namespaces_that_used_it(env):
     as_before_the_upgrade(env, {"attempt": 0, "audience": {"scope": "Everyone"}})
-    until_entitled(env, "True/Granted")
+    until_withheld(env, "False/Granted")
     assert env.mounted("upgraded", "named", "team-b", node="node-b") == FILES
     env.cluster.client.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "c"}})
     expect(env, "c", MODEL_SCOPE)
@@ -151,7 +154,7 @@ def test_an_upgrade_grants_an_import_once_to_the_namespaces_that_used_it(env):
     assert granted(env) == ["team-b"]
     (made,) = env.cluster.client.list(API, "ModelGrant")
     env.cluster.client.delete(API, "ModelGrant", made["metadata"]["name"])
-    until_entitled(env, "False/NotEntitled")
+    until_withheld(env, "True/NotEntitled")
     env.embedded.stop_worker()
     env.embedded.start_worker()
     env.cluster.settle()
@@ -162,7 +165,7 @@ def test_an_upgrade_grants_an_import_once_to_the_namespaces_that_used_it(env):
 def test_an_upgrade_grants_no_download(env):
     audience = {"scope": "Namespaces", "namespaces": ["team-a", "team-b"]}
     as_before_the_upgrade(env, {"source": "Hub", "audience": audience})
-    until_entitled(env, "False/NotEntitled")
+    until_withheld(env, "True/NotEntitled")
     assert granted(env) == []
 
 
