@@ -17,7 +17,7 @@ from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.signatures.chains import (
     MAX_CERTIFICATES,
     ChainRefusedError,
-    NoChainError,
+    OtherSubjectError,
     certified_key,
 )
 from gpustack_delivery.signatures.policy import CURVE_HASHES, CertifiedSubject, TrustedSigner
@@ -110,19 +110,23 @@ def _find_signer(
     Raises:
         SourceError: `NotSigned` if there is none.
     """
-    why = _describe_unknown_signer(envelope.certificates)
+    unknown = _describe_unknown_signer(envelope.certificates)
+    reasons = []
     signed = envelope.signed_bytes()
     for signer in signers:
         try:
             key = _trusted_key(signer, envelope, now)
-        except NoChainError:
+        except OtherSubjectError:
             continue
         except ChainRefusedError as refused:
-            why = str(refused)
+            reasons.append(str(refused))
             continue
         if any(_verifies(key, signature, signed) for signature in envelope.signatures):
             return signer
-    raise _refused(why)
+        if isinstance(signer.trust, CertifiedSubject):
+            reasons.append(unknown)
+    # Signers may share a subject, as during the rotation of an authority, so each reason counts.
+    raise _refused("; or ".join(dict.fromkeys(reasons)) or unknown)
 
 
 def _trusted_key(signer: TrustedSigner, envelope: _Envelope, now: float) -> object:
