@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, Protocol
 
+from gpustack_delivery.decisions.delays import doubled
 from gpustack_delivery.errors import (
     ConflictError,
     DeliveryError,
@@ -223,5 +224,5 @@ class Controller:
     def _next_backoff(self, key: Key) -> float:
         failures = self._failures.get(key, 0) + 1
         self._failures[key] = failures
-        longest = min(INITIAL_BACKOFF_SECONDS * 2.0 ** min(failures - 1, 16), MAX_BACKOFF_SECONDS)
+        longest = doubled(INITIAL_BACKOFF_SECONDS, failures, MAX_BACKOFF_SECONDS)
         return longest * random.uniform(0.5, 1.0)  # noqa: S311 - jitter, not cryptography

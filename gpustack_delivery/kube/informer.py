@@ -16,6 +16,7 @@ from math import inf
 from typing import Final, Protocol
 
 from gpustack_delivery.api_types.resources import Json
+from gpustack_delivery.decisions.delays import doubled
 from gpustack_delivery.errors import GoneError, KubeError
 from gpustack_delivery.kube.contact import Outage
 from gpustack_delivery.ports import Clock, ListPage, ListSelection, Watch, WatchEvent
@@ -147,7 +148,7 @@ class Informer[Record](BackgroundThread):
         watch.close()
 
     def _run(self) -> None:
-        backoff = INITIAL_BACKOFF_SECONDS
+        failures = 0
         while not self._stopping:
             fresh = not self._version
             began = self._clock.monotonic()
@@ -171,12 +172,13 @@ class Informer[Record](BackgroundThread):
                 self._version = ""
                 good = False
             if good or (not retry_after and self._clock.monotonic() - began >= MAX_BACKOFF_SECONDS):
-                backoff = INITIAL_BACKOFF_SECONDS
+                failures = 0
                 continue
             # Also back off after an empty watch, in case the server closes each one at once.
+            failures += 1
+            backoff = doubled(INITIAL_BACKOFF_SECONDS, failures, MAX_BACKOFF_SECONDS)
             jittered = backoff * random.uniform(0.5, 1.0)  # noqa: S311 - not cryptography
             self._wait(max(jittered, retry_after), lambda: self._stopping)
-            backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
     def _log_error(self, error: KubeError) -> None:
         """Log a new kind of failure as a warning, and its repetitions at debug level."""
