@@ -45,9 +45,9 @@ class Request:
     """One whole request.
 
     `target` is the request-target as sent. `path` and `query` are its parts, still
-    percent-encoded; an absolute-form target has lost scheme and authority there, and CONNECT has
-    neither. `client_certificate` is the verified TLS client certificate as `ssl.getpeercert` shows
-    it, None when there is none.
+    percent-encoded; an absolute-form target has lost scheme and authority there.
+    `client_certificate` is the verified TLS client certificate as `ssl.getpeercert` shows it, None
+    when there is none.
     """
 
     method: str

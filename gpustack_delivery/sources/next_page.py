@@ -5,9 +5,10 @@ the public hub's links, and a hub behind a TLS proxy links to http or to an inte
 links are rewritten to the endpoint.
 """
 
-import re
 from typing import Final
 from urllib.parse import urljoin, urlsplit
+
+from requests.utils import parse_header_links
 
 from gpustack_delivery.net.http import HttpResponse
 from gpustack_delivery.net.redirects import same_origin
@@ -15,8 +16,6 @@ from gpustack_delivery.sources.api import unavailable
 
 API: Final = "/api/models/"
 _PUBLIC: Final = {"huggingface.co", "www.huggingface.co", "hf.co"}
-_LINK: Final = re.compile(r"<([^<>]*)>([^<]*)")
-_NEXT: Final = re.compile(r';\s*rel\s*=\s*"?([^";]*)"?', re.IGNORECASE)
 
 
 def next_page(endpoint: str, response: HttpResponse) -> str | None:
@@ -45,10 +44,9 @@ def next_page(endpoint: str, response: HttpResponse) -> str | None:
 
 
 def _next_link(header: str) -> str | None:
-    links = _LINK.findall(header)
-    if header and not links:
-        raise unavailable("the hub's link to the next page cannot be read")
-    for destination, parameters in links:
-        if any("next" in rel.lower().split() for rel in _NEXT.findall(parameters)):
-            return str(destination)
+    for link in parse_header_links(header):
+        if "rel" not in link:  # taking it for the last page could cut the listing short
+            raise unavailable("the hub's link to the next page cannot be read")
+        if "next" in link["rel"].lower().split():
+            return link["url"]
     return None

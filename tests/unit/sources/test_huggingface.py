@@ -126,7 +126,8 @@ def test_broken_transport_is_unavailable(
     "link",
     ["<https://elsewhere.example/x>; rel=next", "<http://hub.example/x>; rel=next",
      "<https://hub.example:8443/x>; rel=next", "<//elsewhere.example/x>; rel=next",
-     "<ftp://hub.example/x>; rel=next", "<https://[hub/x>; rel=next", "rubbish"],
+     "<ftp://hub.example/x>; rel=next", "<https://[hub/x>; rel=next", "rubbish",
+     '<?cursor=2>; title="a=b"; rel=next'],
 )  # fmt: skip
 def test_next_page_elsewhere_is_refused(
     hub: SourceClient, web: responses.RequestsMock, link: str
