@@ -9,12 +9,16 @@ import argparse
 import json
 import logging
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from io import TextIOWrapper
-from typing import Any, Final, NoReturn, Self, TextIO
+from typing import Any, Final, NoReturn, TextIO
 
 import yaml
+
+# The plugin and the worker use this module too, and draw no bars.
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, DownloadColumn, Progress
 
 from gpustack_delivery.redaction import redact
 
@@ -144,35 +148,27 @@ def table_lines(
     return lines
 
 
-class Progress:
-    """A progress line on standard error, shown only on a terminal and erased on exit."""
+@contextmanager
+def progress_bar(label: str) -> Iterator[Callable[[int, int], None]]:
+    """Show a bar on standard error if that is a terminal, and erase it at the end.
 
-    def __init__(self, label: str) -> None:
-        self._label = label
-        self._shown = ""
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._write("")
-
-    def show(self, done_bytes: int, total_bytes: int) -> None:
-        """Redraw the progress line with the percentage done and the total size."""
-        if total_bytes:
-            percent = 100 * done_bytes / total_bytes
-        else:
-            percent = 100.0
-        self._write(f"{self._label} {percent:.1f} % of {total_bytes / 2**30:.1f} GiB")
-
-    def _write(self, text: str) -> None:
-        if text != self._shown and sys.stderr.isatty():
-            line = "\r" + text.ljust(len(self._shown))
-            if not text:
-                line += "\r"
-            sys.stderr.write(line)
-            sys.stderr.flush()
-            self._shown = text
+    Yields:
+        a function that takes the bytes that are done, and their total.
+    """
+    if not sys.stderr.isatty():
+        yield lambda _done, _total: None
+        return
+    with Progress(
+        "{task.description}",
+        BarColumn(),
+        DownloadColumn(binary_units=True),
+        console=Console(stderr=True),
+        transient=True,
+        redirect_stdout=False,
+        redirect_stderr=False,
+    ) as progress:
+        task = progress.add_task(label, total=None)
+        yield lambda done, total: progress.update(task, completed=done, total=total)
 
 
 def non_empty(text: str) -> str:

@@ -36,7 +36,7 @@ from gpustack_delivery.sources.buckets.client import Buckets
 from gpustack_delivery.sources.checksums import CHECKSUM_FILES, write_checksums
 from gpustack_delivery.sources.folder_checks import check_folder
 from gpustack_delivery.sources.folders import is_client_file, list_folder, read_pointer
-from gpustack_delivery.terminal import Progress, non_empty
+from gpustack_delivery.terminal import non_empty, progress_bar
 
 _FILES_AT_ONCE: Final = 8
 _CHUNK_BYTES: Final = 1 << 20
@@ -197,7 +197,7 @@ def _hash_all(
             hasher.update(chunk)
             with lock:
                 done_bytes += len(chunk)
-                progress.show(done_bytes, total_bytes)
+                show_progress(done_bytes, total_bytes)
         return hasher.hexdigest()
 
     def hash_or_end(path: str) -> str:
@@ -207,6 +207,6 @@ def _hash_all(
             ended.set()  # stop the other threads, so that the error is reported at once
             raise
 
-    with Progress("hashing") as progress:
+    with progress_bar("hashing") as show_progress:
         digests = in_parallel(hash_or_end, sizes, threads=_FILES_AT_ONCE)
         return dict(zip(sizes, digests, strict=True))

@@ -23,11 +23,7 @@ from gpustack_delivery.host.paths import exists
 from gpustack_delivery.sources.checksums import SUMS
 from gpustack_delivery.sources.folder_checks import doubts
 from gpustack_delivery.sources.folders import list_folder, read_folder
-from gpustack_delivery.terminal import (
-    Progress,
-    add_output_argument,
-    non_empty,
-)
+from gpustack_delivery.terminal import add_output_argument, non_empty, progress_bar
 
 EXAMPLES: Final = """\
   gpustack-delivery manifest Qwen/Qwen2.5-0.5B-Instruct@main  # a revision on the hub
@@ -59,8 +55,8 @@ def run(args: argparse.Namespace) -> int:
         folder = Path(args.source)
         kind = hub_kind(args)
         patterns = patterns_of(args)
-        with Progress("hashing") as progress:
-            entries = tuple(read_folder(folder, patterns, kind, on_progress=progress.show))
+        with progress_bar("hashing") as show_progress:
+            entries = tuple(read_folder(folder, patterns, kind, on_progress=show_progress))
         manifest = select(args, entries, list_folder(folder, kind, patterns))
         warn_of_weights(args, entries, lambda entry: (folder / entry.path).read_bytes())
         for doubt in doubts(folder, [entry.path for entry in entries], kind):

@@ -65,7 +65,7 @@ from gpustack_delivery.store.media.plain_folders import (
     remember,
 )
 from gpustack_delivery.store.workers import Workers
-from gpustack_delivery.terminal import Progress, add_output_argument, non_empty, whole_number
+from gpustack_delivery.terminal import add_output_argument, non_empty, progress_bar, whole_number
 
 _SHOW_SECONDS: Final = 0.25
 
@@ -273,8 +273,8 @@ def _reused_manifest(reused: Path, digest: str, args: argparse.Namespace) -> Man
 
 
 def _hash_folder(folder: Path, args: argparse.Namespace) -> Manifest:
-    with Progress("hashing") as progress:
-        entries = read_folder(folder, patterns_of(args), hub_kind(args), on_progress=progress.show)
+    with progress_bar("hashing") as show_progress:
+        entries = read_folder(folder, patterns_of(args), hub_kind(args), on_progress=show_progress)
         return Manifest.of(entries)
 
 

@@ -155,10 +155,11 @@ def test_progress_is_shown_on_a_terminal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    monkeypatch.setenv("TERM", "xterm")
     assert verify(node) == 0
     out, err = capsys.readouterr()
-    assert f"\rhashing {digest[:15]}… 100.0 % of " in err
-    assert err.rpartition("\r")[2] == ""
+    assert f"hashing {digest[:15]}…" in err
+    assert err.endswith("\x1b[2K")  # the line is erased
     assert out.startswith("1 tree, 3 files, ")
 
 
