@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from emulator.hubs import HuggingFaceHub
+from gpustack_delivery.api_types.grant import GrantSpec
 from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
 from tests.cluster.cluster import NAMESPACE, Cluster, resolved
 from tests.cluster.config import ProgramFailed
@@ -29,7 +30,7 @@ def isolated(cluster: Cluster) -> Iterator[Cluster]:
     cluster.serve_models()
 
 
-def _pull(cluster: Cluster, folder: Path) -> str:
+def export_model(cluster: Cluster, folder: Path) -> str:
     with HuggingFaceHub() as hub:
         hub.add_repository("gap/model", _FILES)
         pull = (sys.executable, "-m", "gpustack_delivery", "pull", "gap/model", folder, "--medium")
@@ -73,7 +74,7 @@ def _model_warnings(cluster: Cluster, name: str, namespace: str) -> list[str]:
 
 def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: Path) -> None:
     """An imported model mounts at once, and the other node fetches it from the importing node."""
-    cluster, digest = isolated, _pull(isolated, tmp_path)
+    cluster, digest = isolated, export_model(isolated, tmp_path)
     namespace = cluster.namespace("gap")
     where = ("-n", NAMESPACE, "--field-selector=spec.nodeName=node-1", "-o", "name")
     plugin = cluster.kubectl("get", "pods", "-lapp.kubernetes.io/component=model-manager", *where)
@@ -97,6 +98,7 @@ def test_a_model_is_imported_repaired_and_removed(isolated: Cluster, tmp_path: P
 
     import_model("imported")
     eventually(is_reported, "the node reports the model")
+    cluster.apply(GrantSpec(namespace, digest).to_object())
     artifact = resolved(cluster, namespace, "model", "gap/model", expectedDigest=digest)
     start_pod("first", "node-1")
     assert not _model_warnings(cluster, "first", namespace)
