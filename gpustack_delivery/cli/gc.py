@@ -113,7 +113,6 @@ def _remove_trees(path: Path, args: argparse.Namespace) -> int:
         return frozenset(_node_spec(args).pinned)
 
     owner = OwnerClient(path, read_pins)
-    owner.adopt_imports()
     known = {*published_digests(path), *(tree.digest for tree in damaged_trees(owner.root.trash))}
     digests = select_among(known, args.remove, f"not published in {path}")
     verdicts = [one for digest in digests for one in owner.ask(RemoveTree(digest)).verdicts]

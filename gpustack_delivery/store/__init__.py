@@ -11,6 +11,7 @@ model's digest. The files of one digest on one node are a tree. A tree goes thro
 5. `planning` decides which trees garbage collection removes. They leave through the `trash`.
 
 `layout` describes the folders, `ledger` keeps records of mounts and failures, `media` exports
-and imports trees, and `node_cache` assembles these parts for the plugin. Only the process that
-holds the root's lock changes trees, and `owner` lets the commands ask it.
+and imports trees, `upgrades` knows the formats of earlier releases, and `node_cache` assembles
+these parts for the plugin. Only the process that holds the root's lock changes trees, and `owner`
+lets the commands ask it.
 """

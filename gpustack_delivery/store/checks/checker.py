@@ -26,7 +26,7 @@ from gpustack_delivery.store.checks.unreadable import UnknownTrees
 from gpustack_delivery.store.layout import CacheRoot
 from gpustack_delivery.store.listings import Listings
 from gpustack_delivery.store.markers import Marker, is_same_tree
-from gpustack_delivery.store.upgrades import WRITER
+from gpustack_delivery.store.upgrades import first_check
 
 MANY_FILES: Final = 1000
 """Checking a tree with more files than this takes long enough to delay other CSI calls."""
@@ -138,7 +138,9 @@ class Checker:
     def is_due(self, marker: Marker) -> bool:
         """Return whether `check` should be called for a tree soon, even if no Pod asks for it."""
         digest = marker.digest
-        return marker.writer < WRITER or digest in self._postponed or digest in self.unknown.all()
+        return (
+            digest in self._postponed or digest in self.unknown.all() or first_check.is_due(marker)
+        )
 
     def _act_on(self, marker: Marker, judgement: Judgement) -> bool:
         """Discard the tree if the result shows damage, and return whether the tree is intact."""

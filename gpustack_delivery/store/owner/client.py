@@ -20,9 +20,8 @@ from gpustack_delivery.host.linux import KernelDisk, KernelMounts, SystemClock
 from gpustack_delivery.store.layout import LOCK_WAIT_SECONDS, CacheInUseError, CacheRoot, lock_tries
 from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.owner.handler import Handler
-from gpustack_delivery.store.owner.requests import AdoptImports, Reply, Request
+from gpustack_delivery.store.owner.requests import Reply, Request
 from gpustack_delivery.store.owner.sockets import connect
-from gpustack_delivery.store.partials import earlier_imports
 
 _ANYWHERE: Final = KubeletDirectory(PurePosixPath("/"), PurePosixPath("/"))
 _log = logging.getLogger(__name__)
@@ -69,14 +68,6 @@ class OwnerClient:
                     "from here: run this in the plugin's Pod"
                 )
         raise HostError(problem)
-
-    def adopt_imports(self) -> None:
-        """Publish the models that an older release's `import` left unpublished; log a failure."""
-        try:
-            if earlier_imports(self.root):
-                self.ask(AdoptImports())
-        except (ConfigurationError, HostError) as error:
-            _log.warning("the imports of an earlier release are not published: %s", error)
 
     def _handle_here(self, request: Request) -> Reply:
         pins = self._read_pins()  # before locking, because the API server may be slow

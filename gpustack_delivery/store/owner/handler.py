@@ -56,8 +56,8 @@ class Handler:
     def _dispatch(self, request: Request) -> Reply:
         cache = self.cache
         match request:
-            case requests.AdoptImports():
-                cache.adopt_imports()
+            case requests.Ping():
+                pass
             case requests.StopDownload(digest):
                 cache.stop_download(digest)
             case requests.Publish(digest, replaces):

@@ -19,8 +19,8 @@ class _Request(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True
     pass
 
 
-class AdoptImports(_Request, frozen=True):
-    """Publish the imports that an earlier release has left waiting."""
+class Ping(_Request, frozen=True):
+    """Do nothing, which shows that the owner takes requests."""
 
 
 class StopDownload(_Request, frozen=True):
@@ -87,7 +87,7 @@ class RemovePartial(_Request, frozen=True):
 
 
 Request = (
-    AdoptImports
+    Ping
     | StopDownload
     | Publish
     | Confirm

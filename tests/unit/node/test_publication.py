@@ -35,9 +35,10 @@ def by_import(node):
 
 
 def by_an_earlier_release(node):
+    node.stop()
     (node.cache / "imported").mkdir(exist_ok=True)
     sealed_elsewhere(node).rename(node.cache / "imported" / hex_of(DIGEST))
-    node.plugin._cache.adopt_imports()
+    node.start()
 
 
 def by_another_process(node):

@@ -12,7 +12,6 @@ from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.node_store import NodeModelStore
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
 from gpustack_delivery.cli.doctor.statuses import complaints
-from gpustack_delivery.store import upgrades
 from gpustack_delivery.store.checks import comparing
 from gpustack_delivery.store.checks.unreadable import LASTING_SECONDS
 from spec_tests.waiting import eventually
@@ -71,6 +70,7 @@ CHANGES = [
     case("mode", chmod(added=0o4022)),
     case("all modes wider", everywhere(chmod(added=0o020))),
     case("all modes narrower", everywhere(chmod(removed=0o055))),
+    case("all write-protected", everywhere(chmod(removed=0o200))),
     case("mode and content", lambda p: (everywhere(chmod(0o020))(p), rewrite(p)), fetched=True),
     case("owner", everywhere(lambda path: os.chown(path, 1234, 1234)), root=True),
     case("later time", lambda path: touch(path, 86_400)),
@@ -99,11 +99,8 @@ def published(node):
     ("change", "fetched", "discarded"),
     [*CHANGES, case("content with an earlier time", restore_another, fetched=True)],
 )
-def test_the_next_pod_gets_an_intact_tree(
-    node, monkeypatch, change, fetched, discarded, name, *, pod_stays
-):
+def test_the_next_pod_gets_an_intact_tree(node, change, fetched, discarded, name, *, pod_stays):
     """Only a file whose content has changed is downloaded again."""
-    monkeypatch.setattr(upgrades, "WEIGHTS_BYTES", 10_000)
     digest = published(node)
     if not pod_stays:
         node.unpublish()

@@ -222,16 +222,13 @@ def test_a_command_says_that_it_waits_for_a_slow_plugin(node, monkeypatch):
     assert OwnerClient(node.cache).ask(Confirm(digest)).mountable
 
 
-def test_a_user_who_may_not_write_the_cache_is_told(node, monkeypatch, caplog):
+def test_a_user_who_may_not_write_the_cache_is_told(node, monkeypatch):
     digest = unused_model(node)
     owner = OwnerClient(node.cache)
     node.stop()
     monkeypatch.setattr(os, "access", Mock(return_value=False))
     with pytest.raises(ConfigurationError, match="run this as root"):
         owner.ask(RemoveTree(digest))
-    monkeypatch.setattr(client, "earlier_imports", lambda _: [digest])
-    owner.adopt_imports()
-    assert "are not published" in caplog.text
 
 
 def test_a_command_does_not_ask_another_users_socket(node, monkeypatch):

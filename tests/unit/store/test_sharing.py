@@ -15,7 +15,7 @@ import pytest
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.host import kernel
-from gpustack_delivery.store import ingest, sharing, upgrades
+from gpustack_delivery.store import ingest, sharing
 from gpustack_delivery.store.files import walk
 from tests.unit.node.harness import NodeHarness, read_files
 from tests.unit.node.mount_namespace import run_in_mount_namespace
@@ -113,20 +113,15 @@ def test_a_view_that_fails_leaves_nothing(started: NodeHarness, lack: str) -> No
     started.mount(digest, "u2", layout="HuggingFaceCache")
 
 
-def test_a_write_protected_tree_mounts_and_passes_its_mode_only_to_weights(
-    started: NodeHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """An earlier release's 0444 files keep their mode, and new trees hard-link only large ones."""
-    monkeypatch.setattr(upgrades, "WEIGHTS_BYTES", len(WEIGHTS))
+def test_a_write_protected_tree_shares_its_files_but_not_their_mode(started: NodeHarness) -> None:
+    """A read-only file would break programs that copy a model's code together with its mode."""
     files = PLAIN | {"code/model.py": noise(5000, 1)}
     old = add(started, "old", files)
     for path in (old, *old.rglob("*")):
         mode = 0o555 if path.is_dir() else 0o444
         path.chmod(mode)
-    assert started.publish(f"sha256:{old.parent.name}", "u2", name="old") == ("OK", "")
     new = add(started, "new", files | {"name": b"2"})
-    assert looks(old / "code") == {(1, 0o444)}
-    assert looks(new / "code") == {(1, 0o644)}
+    assert looks(new / "code") == {(2, 0o644)}
     assert (new / "data").samefile(old / "data")
     assert main(["verify", "--cache-root", str(started.cache)]) == 0
 

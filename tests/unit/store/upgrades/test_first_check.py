@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from gpustack_delivery.store import upgrades
 from gpustack_delivery.store.checks import comparing, tree_check
+from gpustack_delivery.store.upgrades import partials
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import read_files
 from tests.unit.node.test_scrubber import decay
@@ -25,7 +25,7 @@ SPOILED = bytes(3000) + FILES["tokenizer.json"][3000:]
 )
 def test_a_partial_of_an_earlier_release_is_converted(tmp_path, monkeypatch, unfinished, whole):
     """Only large files resume from checkpoints; complete files are hashed, hard links dropped."""
-    monkeypatch.setattr(upgrades, "AT_RISK_BYTES", 10_000)
+    monkeypatch.setattr(partials, "AT_RISK_BYTES", 10_000)
     files = FILES | {"d/large": noise(20_000, 2), "good": b"good", "linked": noise(5000, 3)}
     folder = Folder(tmp_path / "1", files)
     with folder.open() as ingest:
