@@ -161,7 +161,7 @@ spec:
                 desiredNodes:
                   type: integer
                   format: int32
-                  description: The number of target nodes.
+                  description: The number of nodes that the placement selects within the binding's stores.
                   minimum: 0
                 readyNodes:
                   type: integer

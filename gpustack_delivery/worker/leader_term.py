@@ -26,6 +26,7 @@ from gpustack_delivery.worker.controllers.pods_without_plugin import PodsWithout
 from gpustack_delivery.worker.controllers.prefetches import Prefetches
 from gpustack_delivery.worker.controllers.pull_pods import PullPods
 from gpustack_delivery.worker.controllers.role_keys import RoleKeys
+from gpustack_delivery.worker.controllers.shares import Shares
 from gpustack_delivery.worker.controllers.startup_taint import StartupTaint
 from gpustack_delivery.worker.controllers.stores import Stores
 from gpustack_delivery.worker.controllers.suspect_pods import SuspectPods
@@ -91,6 +92,7 @@ class LeaderTerm:
         sources = ArtifactSources(kube, self._informers, clients, events, clock, keys)
         digest_index = DigestIndex(self._informers)
         nodes = NodeJudge(context)
+        shares = Shares(context, digest_index)
         self._controllers: list[LeaderComponent] = [
             nodes,
             NodeStores(context),
@@ -99,8 +101,9 @@ class LeaderTerm:
             Entitlements(context),
             Grants(context),
             Stores(context),
-            Bindings(context, digest_index),
-            Prefetches(context, digest_index, nodes, options.warm_ups),
+            shares,
+            Bindings(context, digest_index, shares),
+            Prefetches(context, digest_index, shares, nodes, options.warm_ups),
             PodsWithoutPlugin(context),
             Health(clock, observer, self._informers, self._settings, nodes),
             PullPods(context),
@@ -113,14 +116,12 @@ class LeaderTerm:
                 Consumers(context, MODEL_DEPLOYMENTS),
                 Consumers(context, INSTANCES),
             ]
-        name = options.webhook_configuration
-        if name:
+        if name := options.webhook_configuration:
             of_pods = options.pod_webhook_configuration
             self._controllers.append(CaBundleWriter(context, name, ca_pem, of_pods))
         self._informers.prefetches.subscribe(lambda _key, _old, _new: on_prefetch_change())
         self._started: list[LeaderComponent] = []
-        self._stopping = False
-        self._complete = False
+        self._stopping = self._complete = False
         self._thread = threading.Thread(target=self._run, name="term", daemon=True)
 
     def start(self) -> None:

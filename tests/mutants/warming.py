@@ -8,18 +8,22 @@ from gpustack_delivery.api_types.prefetch import DEGRADED, LAPSED
 from gpustack_delivery.api_types.selector import IN, Selector
 from gpustack_delivery.decisions.pods import rendering as pods
 from gpustack_delivery.decisions.pods.rendering import WarmUpPod, WarmUpTemplate, volume, warm_up
-from gpustack_delivery.decisions.prefetches import availability
+from gpustack_delivery.decisions.prefetches import allotment, availability, retention
 from gpustack_delivery.decisions.prefetches import planning as prefetching
 from gpustack_delivery.decisions.prefetches.availability import TargetState, TargetSummary
 from gpustack_delivery.decisions.settings import WARMUP_IMAGE
 from gpustack_delivery.node.csi.mounting import Mounter
-from gpustack_delivery.worker.controllers import node_stores, pins, prefetches, targets
+from gpustack_delivery.worker.controllers import node_stores
+from gpustack_delivery.worker.controllers.shares import pins, targets
 from tests.mutants.seams import Patch, breaks, do_nothing, replacing, wrapping
 
 
 @breaks("MP-RES-09")
-def keeps_the_pins_of_deleted_prefetches(patch: Patch) -> None:
-    patch.setattr(pins.Pins, "withdraw", lambda *_: None)
+@wrapping(pins.Pins, "set_pins")
+def keeps_the_pins_of_deleted_prefetches(
+    original: Any, self: Any, namespace: str, new: Any
+) -> None:
+    original(self, namespace, {**self._by_namespace.get(namespace, {}), **new})
 
 
 @breaks("MP-PLC-01")
@@ -85,7 +89,7 @@ def forgets_the_secret(patch: Patch) -> None:
 
 
 @breaks("MP-POD-03")
-@replacing(prefetches, "warm_up")
+@replacing(pods, "warm_up")
 def runs_warm_up_pods_as_root(*given: Any) -> Any:
     body = warm_up(*given)
     body["spec"]["securityContext"]["runAsNonRoot"] = False
@@ -109,7 +113,7 @@ def keeps_a_tree_for_its_mounts(original: Any, self: Any, *given: Any) -> None:
 
 
 @breaks("MP-POD-06")
-@replacing(prefetches, "warm_up")
+@replacing(pods, "warm_up")
 def copies_prefetch_labels_to_pods(prefetch: Any, *given: Any) -> Any:
     body = warm_up(prefetch, *given)
     body["metadata"]["labels"] |= prefetch.metadata.labels
@@ -119,16 +123,16 @@ def copies_prefetch_labels_to_pods(prefetch: Any, *given: Any) -> Any:
 @breaks("MP-POD-07")
 def ignores_the_image_setting(patch: Patch) -> None:
     patch.setattr(
-        prefetches,
+        pods,
         "WarmUpTemplate",
         lambda artifact, _image, *rest: WarmUpTemplate(artifact, WARMUP_IMAGE.default, *rest),
     )
 
 
 @breaks("MP-PIN-01")
-@wrapping(prefetching, "pinned_nodes")
+@wrapping(allotment, "pinned_nodes")
 def pins_only_the_first_target(original: Any, *args: Any) -> Any:
-    return frozenset(sorted(original(*args))[:1])
+    return {digest: frozenset(sorted(nodes)[:1]) for digest, nodes in original(*args).items()}
 
 
 @breaks("MP-PIN-02")
@@ -157,26 +161,28 @@ def drops_the_pins_at_a_rewrite(patch: Patch) -> None:
 @breaks("MP-PIN-03")
 def never_lapses(patch: Patch) -> None:
     """Deliberate bug: never let a prefetched model's retention TTL expire."""
-    patch.setattr(prefetching, "_lapses_in", lambda *_: None)
+    patch.setattr(retention, "_lapses_in", lambda *_: None)
 
 
 @breaks("MP-PIN-03")
-@wrapping(prefetching, "_lapses_in")
-def unpins_a_mounted_copy(original: Any, facts: Any, entry: Any, now: float) -> Any:
-    return original(facts, replace(entry, referenced=False), now)
+@wrapping(retention, "_lapses_in")
+def unpins_a_mounted_copy(original: Any, prefetch: Any, entry: Any, now: float) -> Any:
+    return original(prefetch, replace(entry, referenced=False), now)
 
 
 @breaks("MP-STA-04")
 @wrapping(prefetching._Pods, "__init__")
 def warms_lapsed_copies(original: Any, self: Any, facts: Any, states: Any, now: float) -> None:
     lapsed = [node for node, state in states.items() if state is TargetState.LAPSED]
+    share = replace(facts.share, allotted=facts.share.allotted.union(lapsed))
+    facts = replace(facts, share=share, fingerprints=dict.fromkeys(share.allotted, "any"))
     original(self, facts, states | dict.fromkeys(lapsed, TargetState.WAITING), now)
 
 
 @breaks("MP-STA-04")
 def forgets_lapses(patch: Patch) -> None:
     """Deliberate bug: prefetch a model again after its TTL has expired and it was evicted."""
-    patch.setattr(prefetching, "_lapsed_nodes", lambda _: frozenset())
+    patch.setattr(retention, "recorded_lapses", lambda _: frozenset())
 
 
 @breaks("MP-STA-05")

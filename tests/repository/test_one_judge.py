@@ -38,6 +38,7 @@ OTHER_QUESTIONS: Final = {
     "worker.controllers.artifacts._recount": "which artifacts to reconcile",
     "worker.controllers.bindings._reconcile": "whose disks a namespace fills, in service or not",
     "worker.controllers.digest_index._by_digest": "an index, whose callers are listed here",
+    "worker.controllers.shares._request": "which copies keep their place, in service or not",
 }
 """The functions that read a report for another purpose, and what they want to know."""
 

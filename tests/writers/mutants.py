@@ -7,7 +7,7 @@ import pytest
 
 from gpustack_delivery.kube.controller import Controller
 from gpustack_delivery.kube.informer import Informer
-from gpustack_delivery.worker.controllers.pins import Pins
+from gpustack_delivery.worker.controllers.shares.pins import Pins
 
 Patch = pytest.MonkeyPatch
 
@@ -40,14 +40,11 @@ def trusts_its_last_list(patch: Patch) -> None:
 
 
 def pins_for_one_prefetch(patch: Patch) -> None:
-    """Deliberate bug: let one prefetch's pins replace those of all others."""
+    """Deliberate bug: let one of a namespace's pinned digests replace all others."""
     set_pins = Pins.set_pins
 
-    def replace_pins(pins: Any, prefetch: Any, digest: str, nodes: frozenset[str]) -> None:
-        if nodes:
-            for other in set(pins._by_prefetch) - {prefetch}:
-                pins.withdraw(other)
-        set_pins(pins, prefetch, digest, nodes)
+    def replace_pins(pins: Any, namespace: str, wanted: Mapping[str, frozenset[str]]) -> None:
+        set_pins(pins, namespace, {digest: wanted[digest] for digest in sorted(wanted)[:1]})
 
     patch.setattr(Pins, "set_pins", replace_pins)
 

@@ -60,7 +60,7 @@ def test_a_bindings_phase_and_conditions_follow_its_usage_and_stores(
     ready: tuple[str, str],
     over: tuple[str, str],
 ) -> None:
-    status = account(BINDING, missing, footprint, NOW)
+    status = account(BINDING, missing, footprint, {}, NOW)
     assert status.phase == phase
     assert status.used_bytes == footprint.used_bytes
     found = {each.type: (each.status, each.reason) for each in status.conditions}
@@ -72,7 +72,7 @@ def test_a_bindings_phase_and_conditions_follow_its_usage_and_stores(
 
 def test_usage_and_quota_use_the_same_format() -> None:
     """A binding's conditions show usage and quota in binary units with one decimal."""
-    status = account(BINDING, (), Footprint(1999), NOW)
+    status = account(BINDING, (), Footprint(1999), {}, NOW)
     assert [each.message for each in status.conditions] == [
         "the namespace's content takes 1.9 KiB on nodes",
         "the quota is 1.9 KiB",

@@ -1,4 +1,4 @@
-"""Prefetch plans: Pods to create and delete, pins and the requeue delay."""
+"""Prefetch plans: Pods to create and delete, lapses and the requeue delay."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -6,7 +6,10 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.api_types.node_store import ModelEntry, ModelState
+from gpustack_delivery.api_types.stores import BindingSpec
 from gpustack_delivery.decisions.pods.rendering import WarmUpPod
+from gpustack_delivery.decisions.prefetches import retention
+from gpustack_delivery.decisions.prefetches.allotment import Request, allot
 from gpustack_delivery.decisions.prefetches.planning import (
     INITIAL_BACKOFF_SECONDS,
     MAX_BACKOFF_SECONDS,
@@ -17,13 +20,12 @@ from gpustack_delivery.decisions.prefetches.planning import (
     PrefetchFacts,
     PrefetchPlan,
     backoff_seconds,
-    pins,
     plan,
 )
 from tests.unit.decisions.builders import DIGEST, HOUR, NOW, OTHER, artifact, entry, pod, prefetch
 
 NODES = ("node-a", "node-b")
-PINNED = {"pinned": True}
+BINDING = BindingSpec(("pool",), 1 << 30)
 DOWNLOADING = ModelState.DOWNLOADING
 FAILED = ModelState.FAILED
 
@@ -36,13 +38,15 @@ def facts(
     **more: Any,
 ) -> PrefetchFacts:
     """Return the input to `plan` for a prefetch with these node status entries and warm-up Pods."""
-    usual: dict[str, Any] = {
-        "prefetch": prefetch(),
-        "artifact": artifact(),
-        "fingerprints": dict.fromkeys(targets, "now"),
-        "may_pin": True,
-    }
-    return PrefetchFacts(targets=targets, entries=entries or {}, warm_ups=pods, **{**usual, **more})
+    subject = more.pop("prefetch", prefetch())
+    model = more.pop("artifact", artifact())
+    entries = entries or {}
+    digest = model.status.digest if model else None
+    lapsed = retention.lapsed(subject, entries, NOW) if digest else frozenset()
+    request = Request(subject, BINDING, digest, 1, frozenset(targets), lapsed=lapsed)
+    (share,) = allot([request], {}).values()
+    more.setdefault("fingerprints", dict.fromkeys(targets, "now"))
+    return PrefetchFacts(subject, model, share, entries, pods, **more)
 
 
 def created(plan: PrefetchPlan) -> list[tuple[str, int]]:
@@ -214,35 +218,6 @@ def test_a_stalled_pod_on_a_ready_node_is_deleted() -> None:
     assert deleted(plan(held, NOW + STALL_SECONDS)) == ["pod-node-a-1"]
 
 
-def test_targets_are_pinned_before_their_copy_arrives() -> None:
-    entries = {"node-b": entry(FAILED)}
-    subject = prefetch(retention=PINNED)
-    planned = plan(facts(entries, targets=NODES, prefetch=subject), NOW)
-    assert planned.pinned == frozenset(NODES)
-    assert pins(facts(entries, targets=NODES, prefetch=subject), NOW) == frozenset(NODES)
-
-
-@pytest.mark.parametrize(
-    "change",
-    [
-        {"prefetch": prefetch()},
-        {"may_pin": False},
-        {"artifact": artifact(digest="")},
-        {"artifact": None},
-    ],
-)
-def test_a_pin_needs_retention_permission_and_digest(change: dict[str, Any]) -> None:
-    usual: dict[str, Any] = {"prefetch": prefetch(retention=PINNED)}
-    assert pins(facts(**{**usual, **change}), NOW) == frozenset()
-
-
-def test_a_revoked_artifact_keeps_its_pins() -> None:
-    """A prefetch keeps its model pinned on the nodes after the artifact stops being Resolved."""
-    revoked = artifact(status="False")
-    subject = prefetch(retention=PINNED)
-    assert pins(facts(prefetch=subject, artifact=revoked), NOW) == frozenset({"node-a"})
-
-
 @pytest.mark.parametrize(
     ("used", "more", "lapsed"),
     [
@@ -261,26 +236,27 @@ def test_a_copy_lapses_an_hour_after_its_ttl(
     """
     last = None if used is None else NOW - used
     subject = prefetch(retention={"pinned": True, "ttlAfterLastUse": "48h"})
-    planned = plan(facts({"node-a": entry(last_used_time=last, **more)}, prefetch=subject), NOW)
-    assert (planned.pinned == frozenset()) is lapsed
+    given = facts({"node-a": entry(last_used_time=last, **more)}, prefetch=subject)
+    planned = plan(given, NOW)
+    assert (given.share.allotted == frozenset()) is lapsed
     assert (planned.status.lapsed_nodes == ("node-a",)) is lapsed
     assert planned.status.ready_nodes == (0 if lapsed else 1)
     assert planned.create == ()
 
 
-def test_the_plan_requeues_for_the_earliest_lapse() -> None:
+def test_each_unused_copy_says_when_it_lapses() -> None:
     subject = prefetch(retention={"ttlAfterLastUse": "1h"})
     entries = {
         "node-a": entry(last_used_time=NOW),
         "node-b": entry(last_used_time=NOW - HOUR),
     }
-    assert plan(facts(entries, targets=NODES, prefetch=subject), NOW).requeue_seconds == HOUR
+    assert list(retention.lapse_waits(subject, entries, NOW)) == [2 * HOUR, HOUR]
 
 
-def with_lapsed_node(generation: int = 1, **retention: Any) -> Any:
+def with_lapsed_node(generation: int = 1, **kept: Any) -> Any:
     """Return a prefetch whose status, written for `generation`, lists node-a in `lapsedNodes`."""
     status = {"observedGeneration": generation, "lapsedNodes": ["node-a"]}
-    return prefetch(status=status, retention=retention)
+    return prefetch(status=status, retention=kept)
 
 
 def test_a_lapsed_copy_that_was_collected_stays_lapsed() -> None:

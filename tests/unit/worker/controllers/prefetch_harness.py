@@ -15,6 +15,7 @@ from gpustack_delivery.api_types.resources import (
 from gpustack_delivery.worker.controllers.bindings import Bindings
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
 from gpustack_delivery.worker.controllers.prefetches import Prefetches
+from gpustack_delivery.worker.controllers.shares import Shares
 from gpustack_delivery.worker.controllers.stores import Stores
 from gpustack_delivery.worker.node_health import NodeJudge
 from tests.unit.decisions.builders import DIGEST, SIZE
@@ -34,11 +35,13 @@ def running(kube: EmulatedKube) -> ControllerHarness:
     run = ControllerHarness(kube)
     digest_index = DigestIndex(run.informers)
     nodes = NodeJudge(run.context)
+    shares = Shares(run.context, digest_index)
     run.controllers += [
         nodes,
         Stores(run.context),
-        Bindings(run.context, digest_index),
-        Prefetches(run.context, digest_index, nodes),
+        shares,
+        Bindings(run.context, digest_index, shares),
+        Prefetches(run.context, digest_index, shares, nodes),
     ]
     return run
 
@@ -74,12 +77,14 @@ def add(
     kube.put(resource, {"metadata": metadata, "spec": spec, "status": stored.get("status", {})})
 
 
-def add_artifact(kube: EmulatedKube, name: str = "model", *, digest: str = DIGEST) -> None:
+def add_artifact(
+    kube: EmulatedKube, name: str = "model", *, digest: str = DIGEST, size: int = SIZE
+) -> None:
     """Store a resolved artifact."""
     resolved = {
         "manifestDigest": digest,
         "digestSource": "Hub",
-        "sizeBytes": SIZE,
+        "sizeBytes": size,
         "resolvedTime": "2026-09-25T06:00:00Z",
     }
     status = {"conditions": [{"type": "Resolved", "status": "True"}], "resolved": resolved}

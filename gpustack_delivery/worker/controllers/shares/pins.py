@@ -6,6 +6,7 @@ because an incomplete union would unpin trees that are needed.
 """
 
 import threading
+from collections.abc import Mapping
 from typing import Final
 
 from gpustack_delivery.api_types.node_store import NodeModelStore
@@ -20,31 +21,25 @@ _THREADS: Final = 2
 class Pins(Reconciler):
     """Writes each NodeModelStore's `spec.pinned`, the digests that its node must not collect.
 
-    `_lock` guards `_by_prefetch`.
+    `_lock` guards `_by_namespace`.
     """
 
     def __init__(self, context: ControllerContext) -> None:
         stores = context.informers.node_stores
         super().__init__(context, "pins", threads=_THREADS, initial_keys=stores.items)
         self._lock = threading.Lock()
-        self._by_prefetch: dict[Key, tuple[str, frozenset[str]]] = {}
+        self._by_namespace: dict[str, Mapping[str, frozenset[str]]] = {}
         stores.subscribe(self._store_changed)
 
-    def set_pins(self, prefetch: Key, digest: str | None, nodes: frozenset[str]) -> None:
-        """Replace the digest that a prefetch pins, and the nodes on which it pins it."""
+    def set_pins(self, namespace: str, pins: Mapping[str, frozenset[str]]) -> None:
+        """Replace all pins of a namespace, given as the nodes of each digest."""
         with self._lock:
-            old_digest, old_nodes = self._by_prefetch.pop(prefetch, (None, frozenset[str]()))
-            if digest and nodes:
-                self._by_prefetch[prefetch] = (digest, nodes)
-        if old_digest == digest:
-            changed = old_nodes ^ nodes
-        else:
-            changed = old_nodes | nodes
-        self._controller.enqueue_all(("", node) for node in changed)
-
-    def withdraw(self, prefetch: Key) -> None:
-        """Remove all pins of a prefetch."""
-        self.set_pins(prefetch, None, frozenset())
+            old = self._by_namespace.pop(namespace, {})
+            if pins:
+                self._by_namespace[namespace] = pins
+        for digest in old.keys() | pins.keys():
+            changed = old.get(digest, frozenset()) ^ pins.get(digest, frozenset())
+            self._controller.enqueue_all(("", node) for node in changed)
 
     def _store_changed(
         self, key: Key, old: NodeModelStore | None, new: NodeModelStore | None
@@ -62,7 +57,8 @@ class Pins(Reconciler):
         if stored is None or stored.metadata.terminating:
             return  # requeued when it is created
         with self._lock:
-            digests = {digest for digest, nodes in self._by_prefetch.values() if node in nodes}
+            namespaces = tuple(self._by_namespace.values())
+        digests = {digest for pins in namespaces for digest in pins if node in pins[digest]}
         wanted = tuple(sorted(digests))
         if stored.spec.pinned == wanted:
             return

@@ -1,4 +1,4 @@
-"""A cache of each prefetch's target nodes.
+"""A cache of the nodes that each prefetch's placement selects.
 
 A change of a node's labels invalidates only the prefetches that start or stop matching it.
 """
@@ -14,7 +14,6 @@ from gpustack_delivery.decisions.prefetches.placement import (
     derive,
     expand,
     matcher,
-    placement_problem,
 )
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.worker.informers import Informers, NodeFacts
@@ -49,14 +48,8 @@ class TargetNodes:
         """Call a listener for each prefetch whose targets may have changed."""
         self._listeners.append(listener)
 
-    def targeting(self, node: str) -> list[Key]:
-        """Return the prefetches that target a node."""
-        labels = _labels(self._informers.nodes.get(node))
-        with self._lock:
-            return [key for key, one in self._expansions.items() if _matches(one, labels)]
-
-    def of(self, prefetch: ModelPrefetch) -> tuple[tuple[str, ...], str | None]:
-        """Return a prefetch's sorted target nodes, and why its placement is invalid or None.
+    def of(self, prefetch: ModelPrefetch) -> tuple[str, ...]:
+        """Return the sorted nodes that a prefetch selects; an invalid placement selects none.
 
         The admission webhook computes the targets with the same `matcher` and `expand`.
 
@@ -64,9 +57,6 @@ class TargetNodes:
         """
         key = prefetch.metadata.key
         spec = prefetch.spec
-        problem = placement_problem(spec.placement)
-        if problem:
-            return (), problem
         # Holds the lock throughout, so that a concurrent node change invalidates the result.
         with self._lock:
             expansion = self._expansions.get(key)
@@ -77,7 +67,7 @@ class TargetNodes:
             if names is None:
                 names = expand(expansion.matches, active_nodes(self._informers.nodes.items()))
             self._expansions[key] = replace(expansion, names=names)
-            return names, None
+            return names
 
     def drop(self, key: Key) -> None:
         """Forget a prefetch."""

@@ -1,0 +1,150 @@
+"""A prefetch stays within its binding, whatever changes after its admission."""
+
+from collections.abc import Callable
+
+import pytest
+
+from gpustack_delivery.api_types.resources import (
+    MODEL_ARTIFACTS,
+    MODEL_PREFETCHES,
+    MODEL_STORE_BINDINGS,
+    MODEL_STORES,
+    NODES,
+)
+from tests.unit.decisions.builders import DIGEST, OTHER, SIZE
+from tests.unit.emulated_kube import EmulatedKube
+from tests.unit.worker.controllers.prefetch_harness import (
+    add,
+    add_artifact,
+    add_prefetch,
+    add_report,
+    cluster,
+    pinned,
+    pods,
+    reason,
+    running,
+    status,
+)
+from tests.unit.worker.harness import add_node
+
+PINNED = {"pinned": True}
+
+
+def select(kube: EmulatedKube, **labels: str) -> None:
+    add(kube, MODEL_STORES, "pool", {"nodeSelector": {"matchLabels": labels}}, namespace="")
+
+
+def grant(kube: EmulatedKube, copies: int) -> None:
+    spec = {"storeRefs": [{"name": "pool"}], "quota": {"bytes": copies * SIZE}, "allowPinned": True}
+    add(kube, MODEL_STORE_BINDINGS, "binding", spec)
+
+
+def join(kube: EmulatedKube, node: str, pool: str = "gpu") -> None:
+    add_node(kube, node, pool=pool)
+    add_report(kube, node)
+
+
+def relabel(kube: EmulatedKube, name: str, pool: str) -> None:
+    node = kube.stored(NODES, name)
+    node["metadata"]["labels"]["pool"] = pool
+    kube.put(NODES, node)
+
+
+def pinning(kube: EmulatedKube) -> list[str]:
+    names = sorted(node["metadata"]["name"] for node in kube.all(NODES))
+    return [name for name in names if pinned(kube, name)]
+
+
+def full_binding() -> EmulatedKube:
+    """Return a cluster whose pinned prefetch fills its binding with the nodes b and c."""
+    kube = cluster("b", "c")
+    select(kube, pool="gpu")
+    grant(kube, 2)
+    add_prefetch(kube, retention=PINNED)
+    return kube
+
+
+CHANGES: dict[str, tuple[Callable[[EmulatedKube], object], str, str]] = {
+    "a node joins": (lambda kube: join(kube, "a"), "bc", "OverBudget"),
+    "a node joins another pool": (lambda kube: join(kube, "a", "other"), "bc", "OutsideStores"),
+    "a node leaves the pool": (lambda kube: relabel(kube, "b", "other"), "c", "OutsideStores"),
+    "the store moves": (lambda kube: select(kube, pool="other"), "", "OutsideStores"),
+    "the binding shrinks": (lambda kube: grant(kube, 1), "b", "OverBudget"),
+    "the artifact is larger": (
+        lambda kube: add_artifact(kube, digest=OTHER, size=SIZE + 1),
+        "b",
+        "OverBudget",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_what_does_not_fit_is_reported_and_neither_warmed_nor_pinned(name: str) -> None:
+    change, kept, why = CHANGES[name]
+    kube = full_binding()
+    with running(kube) as run:
+        run.advance(5)
+        assert pods(kube) == pinning(kube) == ["b", "c"]
+        change(kube)
+        run.advance(5)
+        assert pods(kube) == pinning(kube) == list(kept)
+        assert reason(kube, MODEL_PREFETCHES, "warm", "Degraded") == why
+        assert reason(kube, MODEL_STORE_BINDINGS, "binding", "Ready") == why
+        run.advance(5)
+    writes = kube.count("apply"), kube.count("create")
+    with running(kube) as run:
+        run.advance(60)
+        assert (kube.count("apply"), kube.count("create")) == writes, "a new leader agrees"
+
+
+@pytest.mark.parametrize(
+    "gone",
+    [
+        (MODEL_STORES, "pool", ""),
+        (MODEL_STORE_BINDINGS, "binding", "team-a"),
+        (MODEL_ARTIFACTS, "model", "team-a"),
+    ],
+    ids=lambda gone: gone[0].kind,
+)
+def test_a_deletion_ends_running_warm_ups_and_pins(gone) -> None:
+    kube = full_binding()
+    with running(kube) as run:
+        run.until(lambda: len(pods(kube)) == 2)
+        kube.remove(*gone)
+        run.advance(5)
+        assert pods(kube) == pinning(kube) == []
+        assert reason(kube, MODEL_PREFETCHES, "warm", "Degraded") != "NoFailures"
+
+
+def test_a_waiting_prefetch_gets_the_room_that_another_frees() -> None:
+    kube = full_binding()
+    add_artifact(kube, "other", digest=OTHER)
+    with running(kube) as run:
+        add_prefetch(kube, "early", artifactRef={"name": "other"}, retention=PINNED)
+        run.advance(5)
+        assert pinned(kube, "b") == [DIGEST]
+        assert status(kube, MODEL_PREFETCHES, "early").get("downloadingNodes", 0) == 0
+        kube.remove(MODEL_PREFETCHES, "warm", "team-a")
+        run.advance(5)
+        assert pinned(kube, "b") == [OTHER]
+        assert reason(kube, MODEL_PREFETCHES, "early", "Degraded") == "NoFailures"
+        assert status(kube, MODEL_STORE_BINDINGS, "binding")["phase"] == "Ready"
+
+
+def test_a_mistake_in_the_stores_selector_unpins_nothing() -> None:
+    kube = full_binding()
+    with running(kube) as run:
+        invalid = {"matchExpressions": [{"key": "pool", "operator": "In"}]}
+        add(kube, MODEL_STORES, "pool", {"nodeSelector": invalid}, namespace="")
+        run.advance(5)
+        assert pinning(kube) == ["b", "c"]
+
+
+def test_a_revoked_artifact_keeps_its_pins() -> None:
+    kube = full_binding()
+    (artifact,) = kube.all(MODEL_ARTIFACTS)
+    artifact["status"]["conditions"][0]["status"] = "False"
+    kube.put(MODEL_ARTIFACTS, artifact)
+    with running(kube) as run:
+        run.advance(5)
+        assert (pods(kube), pinning(kube)) == ([], ["b", "c"])
