@@ -181,8 +181,9 @@ def check_no_proxy(text: str) -> str | None:
     if None not in hosts:
         return None
     return (
-        f"has an entry that no host can match, number {hosts.index(None) + 1}: each must be a "
-        "name, .name, an address or a network such as 10.0.0.0/8"
+        f"has an entry that no host can match, number {hosts.index(None) + 1}: separate the "
+        "entries by commas, and write each as a name, .name, an address or a network such as "
+        "10.0.0.0/8, without quotes or a scheme"
     )
 
 

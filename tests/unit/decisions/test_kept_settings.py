@@ -223,3 +223,11 @@ def test_every_reader_decides_as_the_leader_did(group):
             assert unchanged, step
         if not secret.values and group != "watermarks" and now.kept.lost & PROTECTIONS.keys():
             assert unchanged, step
+
+
+def test_stored_exceptions_that_match_no_host_are_reported_and_leave_the_proxy_on() -> None:
+    stored = StoredSettings("uid", PROXIED | {NO_PROXY: ".corp.example,a;b"})
+    now = in_force(stored, after(stored), {})
+    assert "number 2: separate the entries by commas" in now.implausible[NO_PROXY]
+    assert now.values[PROXY] == PROXIED[PROXY]
+    assert settings.NO_PROXY.value(now.values) == ".corp.example"

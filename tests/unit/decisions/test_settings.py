@@ -98,6 +98,7 @@ def test_each_setting_accepts_only_its_documented_values(
             ["<local>", "*corp.example", "192.168.", "10.", "a:x"],
             "network such as",
         ),
+        (settings.NO_PROXY, ["a;b", '"a"', "https://a/", "10.0.*"], "separate the entries by"),
         (settings.WARMUP_IMAGE, ["docker://python", "https://r/x", "r/X", "python:"], "such as"),
         (
             settings.HUGGING_FACE_ENDPOINT,
@@ -149,8 +150,10 @@ def test_a_bandwidth_is_parsed_to_bytes_per_second() -> None:
 
 
 def test_no_proxy_is_normalized() -> None:
-    """Whatever separates the hosts, the nodes get them with commas."""
-    assert parse_no_proxy("Localhost; 10.0.0.* .example.\r\n") == "localhost,10.0.0.0/24,.example"
+    """The nodes get the hosts with commas, also if spaces or lines separate them."""
+    assert (
+        parse_no_proxy("Localhost, 10.0.0.7/24\n.example.\r\n") == "localhost,10.0.0.0/24,.example"
+    )
 
 
 def test_an_invalid_seed_is_reported_with_its_variable_and_setting() -> None:
