@@ -23,7 +23,7 @@ _MAX_LENGTH: Final = 2048
 _TYPOGRAPHY: Final = str.maketrans(
     "\\\N{FRACTION SLASH}\N{DIVISION SLASH}\N{HYPHEN}\N{EN DASH}\N{EM DASH}\N{MINUS SIGN}",
     "///----",
-    "\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}\N{ZERO WIDTH JOINER}\N{WORD JOINER}\ufeff",
+    "\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}\N{ZERO WIDTH JOINER}\N{WORD JOINER}",
 )
 _COMMAND: Final = re.compile(r"(?:git|hf|huggingface-cli|ollama|modelscope|vllm)\s")
 _REVISION_FLAG: Final = re.compile(r"\s(?:--revision|--branch|-b)[\s=]+['\"]?([^\s'\"]+)['\"]?")

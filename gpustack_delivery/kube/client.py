@@ -17,6 +17,7 @@ import urllib3.util
 
 from gpustack_delivery.api_types.resources import Json, Resource
 from gpustack_delivery.errors import KubeError, UnreachableError
+from gpustack_delivery.kube.identity import Kubeconfig, ServiceAccount
 from gpustack_delivery.kube.responses import decode, error_of, page_of
 from gpustack_delivery.kube.streams import (
     TRANSPORT_ERRORS,
@@ -28,9 +29,6 @@ from gpustack_delivery.kube.streams import (
 from gpustack_delivery.net.open_requests import OpenRequests
 from gpustack_delivery.net.transport import USER_AGENT
 from gpustack_delivery.ports import ForwardedReply, ForwardedRequest, ListPage, ListSelection, Watch
-
-# `kubernetes` is slow to import, and --help does not need it.
-lazy from gpustack_delivery.kube.identity import Kubeconfig, ServiceAccount
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 PAGE_SIZE: Final = 500
@@ -102,7 +100,7 @@ class KubeClient:
         return self._identity.namespace or "default"
 
     def _use_identity(self) -> None:
-        self._base = self._identity.settings.host.rstrip("/")
+        self._base = self._identity.server.rstrip("/")
         self._pool = self._identity.pool
 
     def abort_requests(self) -> None:

@@ -1,27 +1,37 @@
 """The API server's address and our credentials, from a kubeconfig or a service account.
 
-This is the only module that imports `kubernetes`. A service account token is read for every
-request, so its rotation never causes a failure.
+This is the only module that imports `kubernetes`, and only to load a kubeconfig: in a Pod it would
+cost every plugin 20 MB for an address. A service account token is read for every request, so its
+rotation never causes a failure.
 """
 
 import logging
+import socket
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from kubernetes import client, config
-from kubernetes.client import rest
-from kubernetes.config.incluster_config import InClusterConfigLoader
-from kubernetes.config.kube_config import KubeConfigLoader
-from kubernetes.utils.keepalive import tcp_keepalive_socket_options
+import urllib3
+lazy from kubernetes import client
+lazy from kubernetes.client import rest
+lazy from kubernetes.config.kube_config import KubeConfigLoader
+lazy from kubernetes.utils.keepalive import tcp_keepalive_socket_options
 
 from gpustack_delivery.errors import ConfigurationError, UnreachableError
-from gpustack_delivery.kube.kubeconfig import refuse_failed_plugin, select_context
+from gpustack_delivery.kube.kubeconfig import (
+    check_certificates,
+    refuse_failed_plugin,
+    select_context,
+)
 from gpustack_delivery.net.connections import use_tracked_connections
 from gpustack_delivery.redaction import Token
 
 _CONNECTIONS: Final = 32
+# TCP keepalive detects the dead connection of a watch within 30 seconds.
+_IDLE_SECONDS: Final = 15
+_PROBE_SECONDS: Final = 5
+_PROBES: Final = 3
 _log = logging.getLogger(__name__)
 
 
@@ -61,6 +71,7 @@ class Kubeconfig:
                 f"the kubeconfig {self._path} cannot be used: compare the user and the cluster of "
                 "its current context with the documentation of kubeconfig files"
             ) from None
+        check_certificates(self._path, settings.ssl_ca_cert, settings.cert_file, settings.key_file)
         if not (settings.api_key or settings.cert_file):
             refuse_failed_plugin(selected, "; ".join(messages) or "it ended without one")
         elif not _is_header_value(_header(settings)):
@@ -68,13 +79,14 @@ class Kubeconfig:
                 f"the kubeconfig {self._path} has a token that is not a valid header value: "
                 "it must be one line of ASCII text"
             )
-        self.settings = settings
+        self._settings = settings
+        self.server: str = settings.host
         self.pool = pool
         self.namespace = selected.namespace
 
     def authorization(self) -> Token:
         """Return the Authorization header's value; empty for client certificates."""
-        value = _header(self.settings)
+        value = _header(self._settings)
         if not _is_header_value(value):  # a refresh returned an invalid token
             raise UnreachableError("the kubeconfig's new token is not a valid HTTP header value")
         return Token(value)
@@ -86,24 +98,35 @@ class ServiceAccount:
     def __init__(self, directory: Path, environment: Mapping[str, str]) -> None:
         self._token = directory / "token"
         self._namespace = directory / "namespace"
-        self.settings = client.Configuration()
-        loader = InClusterConfigLoader(  # type: ignore[no-untyped-call]  # the library is untyped
-            token_filename=str(self._token),
-            cert_filename=str(directory / "ca.crt"),
-            try_refresh_token=False,
-            environ=environment,
-        )
-        try:
-            loader.load_and_set(self.settings)  # type: ignore[no-untyped-call]  # likewise
-        except (config.ConfigException, OSError) as error:
+        authority = directory / "ca.crt"
+        host = environment.get("KUBERNETES_SERVICE_HOST")
+        port = environment.get("KUBERNETES_SERVICE_PORT")
+        needed = {
+            "KUBERNETES_SERVICE_HOST": host,
+            "KUBERNETES_SERVICE_PORT": port,
+            str(self._token): _has_content(self._token),
+            str(authority): _has_content(authority),
+        }
+        if missing := [name for name, found in needed.items() if not found]:
             raise ConfigurationError(
                 "the Kubernetes API is not configured: run in a Pod with a service account, "
                 "or name a kubeconfig",
-                detail=str(error),
-            ) from None
-        # The environment's proxy is meant for the sources.
-        self.settings.proxy = None
-        self.pool = _pool(self.settings)
+                detail=f"missing, empty or unreadable: {', '.join(missing)}",
+            )
+        self.server = f"https://[{host}]:{port}" if ":" in str(host) else f"https://{host}:{port}"
+        options = [
+            (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
+            (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+            (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _IDLE_SECONDS),
+            (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _PROBE_SECONDS),
+            (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _PROBES),
+        ]
+        # The pool ignores the environment's proxy, which is meant for the sources.
+        self.pool: Any = use_tracked_connections(
+            urllib3.PoolManager(
+                ca_certs=str(authority), maxsize=_CONNECTIONS, socket_options=options
+            )
+        )
 
     @property
     def namespace(self) -> str | None:
@@ -126,6 +149,12 @@ class ServiceAccount:
         if not _is_header_value(token):
             raise UnreachableError("the service account token is not a valid HTTP header value")
         return Token(f"Bearer {token}")
+
+
+def _has_content(file: Path) -> bool:
+    with suppress(OSError):
+        return bool(file.read_bytes())
+    return False
 
 
 @contextmanager
@@ -159,6 +188,5 @@ def _is_header_value(value: str) -> bool:
 
 def _pool(settings: client.Configuration) -> Any:
     settings.connection_pool_maxsize = _CONNECTIONS
-    # Detects the dead connection of a watch within 30 seconds.
-    settings.socket_options = tcp_keepalive_socket_options(idle=15, interval=5, count=3)
+    settings.socket_options = tcp_keepalive_socket_options(_IDLE_SECONDS, _PROBE_SECONDS, _PROBES)
     return use_tracked_connections(rest.RESTClientObject(settings).pool_manager)

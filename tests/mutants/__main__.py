@@ -125,7 +125,7 @@ class MutationRun:
 
 def _prepare_for_forks() -> None:
     """Do the slow setup once, so that the forks need not repeat it."""
-    import_module("gpustack_delivery.kube.identity")  # the product imports it on first use
+    import_module("kubernetes.config.kube_config")  # the product imports it on first use
     render(CHART, release=RELEASE, namespace="gpustack-system")  # caches the parsed templates
     gc.freeze()  # a collection in a fork would copy every page of the collected suite
 

@@ -122,7 +122,7 @@ def serve(kubelet: Path, cache: Path) -> None:
     """Execute commands from stdin until it is closed."""
     size = f"size={CACHE_BYTES},mode=0755"
     subprocess.run(["mount", "-t", "tmpfs", "-o", size, "soak", str(cache)], check=True)  # noqa: S603, S607 - fixed arguments
-    for module in ("gpustack_delivery.node.process", "gpustack_delivery.kube.identity"):
+    for module in ("gpustack_delivery.node.process", "kubernetes.config.kube_config"):
         importlib.import_module(module)  # once, for all forks
     launcher = Launcher(kubelet, cache)
     handlers: dict[str, Callable[[Message], Message]] = {

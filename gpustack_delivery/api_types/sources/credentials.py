@@ -45,7 +45,7 @@ def secret_data(secret: Mapping[str, Any]) -> dict[str, str]:
     found = {}
     for key, encoded in (secret.get("data") or {}).items():
         with suppress(binascii.Error, UnicodeDecodeError):
-            found[key] = base64.b64decode(encoded or "", validate=True).decode()
+            found[key] = base64.b64decode(encoded or "", validate=True).decode("utf-8-sig")
     return found
 
 

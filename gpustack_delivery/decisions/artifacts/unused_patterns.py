@@ -18,7 +18,7 @@ _MAX_REPORTED: Final = 8
 _MAX_PATHS: Final = 2_000  # suggestions are tested against this many paths
 _SEPARATORS: Final = re.compile(r"[\s,;|]+")
 _BRACES: Final = re.compile(r"\{([^{}]*)\}")
-_QUOTES: Final = "'\"`\u2018\u2019\u201c\u201d\ufeff\u200b"
+_QUOTES: Final = "'\"`\u2018\u2019\u201c\u201d\u200b"
 _ANY_FOLDERS: Final = "**/"
 
 

@@ -1,5 +1,6 @@
 """How buckets and registries are named in a spec, in a Setting and in a Secret."""
 
+import base64
 import json
 import re
 from collections.abc import Mapping
@@ -7,6 +8,7 @@ from collections.abc import Mapping
 import pytest
 
 from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
+from gpustack_delivery.api_types.sources.credentials import secret_data
 from gpustack_delivery.api_types.sources.purposes import SEND_TO, check_purpose
 from gpustack_delivery.decisions.admission import default_revision, validate_artifact
 from gpustack_delivery.decisions.setting_parsers import endpoints_parser
@@ -115,7 +117,8 @@ def user(name: str) -> dict[str, str]:
 def test_a_secret_gives_only_the_credential_for_its_source(
     kind: str, repository: str, secret: Mapping[str, str], parts: list[str] | None
 ) -> None:
-    token = RemoteSource(SourceKind(kind), repository).credential(secret)
+    data = {key: base64.b64encode(text.encode()).decode() for key, text in secret.items()}
+    token = RemoteSource(SourceKind(kind), repository).credential(secret_data({"data": data}))
     assert (token and [part.reveal() for part in token.parts()]) == parts
 
 
@@ -126,7 +129,7 @@ def test_each_part_of_a_credential_and_its_signature_are_redacted() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["HF_TOKEN=hf_a\r\n", '\ufeffexport HF_TOKEN="hf_a"\n', "Bearer hf_a", "hf_a\n"]
+    "text", ["HF_TOKEN=hf_a\r\n", 'export HF_TOKEN="hf_a"\n', "Bearer hf_a", "hf_a\n"]
 )
 def test_a_token_is_stripped_of_a_pasted_prefix(text: str) -> None:
     """`HF_TOKEN=` or `Bearer`, as pasted from an env file or a header, is removed from a token."""

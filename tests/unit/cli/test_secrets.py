@@ -206,11 +206,9 @@ def assert_fails_without_leak(capfd: pytest.CaptureFixture[str], *arguments: str
     assert err.count("\n") == 1, err
 
 
-@pytest.mark.parametrize(
-    "text", ["hf_x\r\n", "\ufeffhf_x", '"hf_x"', "\u200b'hf_x' \n", "hf_x\xa0"]
-)
+@pytest.mark.parametrize("text", ["hf_x\r\n", '"hf_x"', "\u200b'hf_x' \n", "hf_x\xa0"])
 def test_tokens_are_trimmed(text: str) -> None:
-    """A token is stripped of the BOM, whitespace and quotes that editors or `.env` files add."""
+    """A token is stripped of the whitespace and quotes that editors or `.env` files add."""
     assert Token.of_text(text) == Token("hf_x")
 
 

@@ -56,3 +56,11 @@ def test_a_denial_names_the_fault_of_a_docker_config(monkeypatch, tmp_path, caps
     error = capsys.readouterr().err
     assert said in error
     assert "canary" not in error
+
+
+def test_a_docker_config_that_is_not_utf_8_is_named(monkeypatch, tmp_path, capsys):
+    (tmp_path / "config.json").write_text("{}", "utf-16")
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    with Origin(denying) as server:
+        assert main(["manifest", "oci://r/a:v1", f"--endpoint=r={server.url}"]) != 0
+    assert f"{tmp_path / 'config.json'}, the login, is not UTF-8" in capsys.readouterr().err

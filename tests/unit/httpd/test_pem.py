@@ -2,7 +2,6 @@
 
 import base64
 import gzip
-import json
 import ssl
 from collections.abc import Callable
 from pathlib import Path
@@ -44,21 +43,14 @@ FORMS: dict[str, Callable[[str], bytes]] = {
     ),
     "byte order mark": lambda pem: (BOM + pem).encode(),
     "joined files with a mark each": lambda pem: (BOM + KEY + BOM + pem).encode(),
-    "utf-16": lambda pem: (COMMENT + pem).encode("utf-16"),
-    "utf-16 big-endian": lambda pem: (BOM + pem).encode("utf-16-be"),
-    "utf-16 without a mark": lambda pem: pem.encode("utf-16-le"),
     "windows line ends": lambda pem: pem.replace("\n", "\r\n").encode(),
     "old mac line ends": lambda pem: (COMMENT + pem).replace("\n", "\r").encode(),
     "no line end": lambda pem: pem.rstrip().encode(),
     "indented": lambda pem: pem.replace("\n", "\n    ").encode(),
-    "escaped line ends": lambda pem: json.dumps(pem).encode(),
     "one line": lambda pem: pem.replace("\n", " ").encode(),
     "key before": lambda pem: (KEY + pem).encode(),
     "key after": lambda pem: (pem + KEY).encode(),
     "openssl text": lambda pem: ("Certificate:\n    Data: Issuer: CN=F\\C3\\B6\n" + pem).encode(),
-    "old label": lambda pem: pem.replace(" CERTIFICATE", " X509 CERTIFICATE").encode(),
-    "base64 of it": lambda pem: base64.encodebytes(pem.encode()),
-    "base64 of utf-16": lambda pem: base64.b64encode(pem.encode("utf-16")),
 }
 
 
@@ -74,10 +66,12 @@ def test_text_formats_are_read(form: str, pem: str) -> None:
 
 
 def test_der_is_read() -> None:
-    both = DER + ssl.PEM_cert_to_DER_cert(TWO)
     assert read_certificates(DER) == (ONE,)
-    assert read_certificates(both) == (ONE, TWO)
-    assert read_certificates(base64.b64encode(both).decode()) == (ONE, TWO)
+
+
+@pytest.mark.parametrize("content", [DER, FORMS["comment in latin-1"](ONE)], ids=["DER", "PEM"])
+def test_the_binary_data_of_a_config_map_is_read(content: bytes) -> None:
+    assert read_certificates(base64.b64encode(content).decode()) == (ONE,)
 
 
 @pytest.mark.parametrize("encoding", [Encoding.DER, Encoding.PEM])
@@ -95,16 +89,19 @@ def test_pkcs7_is_read(encoding: Encoding) -> None:
     [
         ("", "holds no certificate"),
         ("not a certificate", "holds no certificate"),
-        (KEY, "holds PRIVATE KEY but no certificate"),
-        (ONE.replace(" CERTIFICATE", " CERTIFICATE REQUEST"), "holds CERTIFICATE REQUEST but no"),
+        (KEY, "holds no certificate: it must be PEM"),
+        (ONE.replace(" CERTIFICATE", " CERTIFICATE REQUEST"), "holds no certificate"),
         (ONE + TWO[:300], "damaged, number 2 of 2"),
         (ONE.replace("M", "N", 1) + TWO, "damaged, number 1 of 2"),
         (ONE[:200] + "\N{LATIN SMALL LETTER E WITH ACUTE}" + ONE[200:], "damaged, number 1 of 1"),
         (DER[:-1], "holds no certificate"),
+        (DER + ssl.PEM_cert_to_DER_cert(TWO), "holds no certificate"),
+        (ONE.encode("utf-16"), "it is not UTF-8"),
         (b"0\x82", "holds no certificate"),
         (b"\xfe\xed\xfe\xed" + DER, "it is a Java keystore"),
         ("<!DOCTYPE html><title>Sign in</title>", "it is a web page"),
     ],
+    ids=lambda value: value[:24] if isinstance(value, str) and "BEGIN" not in value else "",
 )
 def test_invalid_bundles_are_explained(source: str | bytes, expected: str) -> None:
     with pytest.raises(ValueError, match=expected):
@@ -119,8 +116,8 @@ def test_server_and_client_contexts_use_the_parser() -> None:
         Http(ca_pem=COMMENT + ONE[:200], environment={})
 
 
-@pytest.mark.parametrize("form", [form for form in FORMS if "key" not in form])
-def test_keys_are_read_in_the_same_formats_as_certificates(form: str) -> None:
+@pytest.mark.parametrize("form", ["comment in latin-1", "byte order mark", "windows line ends"])
+def test_a_key_is_read_as_editors_save_it(form: str) -> None:
     assert key_pem(read_key(FORMS[form](ONE + KEY))) == KEY
 
 
@@ -151,10 +148,11 @@ def encrypted(encoding: Encoding, form: PrivateFormat) -> bytes:
         (encrypted(Encoding.PEM, PrivateFormat.PKCS8), "protected by a passphrase"),
         (encrypted(Encoding.DER, PrivateFormat.PKCS8), "protected by a passphrase"),
         (encrypted(Encoding.PEM, PrivateFormat.TraditionalOpenSSL), "protected by a passphrase"),
-        (pkcs12(BestAvailableEncryption(b"word")), "PKCS#12 with a password"),
-        (ONE, "holds CERTIFICATE but no private key"),
-        (KEY.replace("PRIVATE", "OPENSSH PRIVATE"), "holds OPENSSH PRIVATE KEY but no"),
-        (KEY[:100], "damaged"),
+        (pkcs12(BestAvailableEncryption(b"word")), "PKCS#12 without a password"),
+        (ONE, "holds no private key"),
+        (KEY.replace("PRIVATE", "OPENSSH PRIVATE"), "holds no private key"),
+        (KEY[:100], "holds no private key"),
+        (KEY.encode("utf-16"), "it is not UTF-8"),
         (gzip.compress(KEY.encode()), "it is packed with gzip"),
         ("", "holds no private key"),
     ],

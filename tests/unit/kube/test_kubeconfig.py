@@ -69,7 +69,7 @@ def refusal(path: str) -> str:
         (lambda path: path.write_text(""), "is empty"),
         (lambda path: path.write_text("a: [\n"), "is not YAML (line 2)"),
         (lambda path: path.write_text("a: " + "[" * 500 + "]" * 500), "is not YAML"),
-        (lambda path: path.write_bytes(b"\xff\xfe\x00"), "is not YAML"),
+        (lambda path: path.write_bytes("kind: Config".encode("utf-16")), "is not UTF-8"),
         (lambda path: path.write_text("just words"), "is not a kubeconfig"),
         (lambda path: path.write_bytes(b"PK\x03\x04"), "it is packed with ZIP"),
         (lambda path: path.write_bytes(base64.encodebytes(b"apiVersion: v1")), "still in base64"),
@@ -259,13 +259,14 @@ def test_the_first_current_context_wins(good: dict[str, Any], tmp_path: Path) ->
     for path, content in zip(paths, (None, {"current-context": ""}, good, other), strict=True):
         path.write_text(yaml.safe_dump(content) if content else "")
     identity = Kubeconfig(os.pathsep.join(map(str, paths)))
-    assert identity.settings.host == good["clusters"][0]["cluster"]["server"]
+    assert identity.server == good["clusters"][0]["cluster"]["server"]
 
 
 @pytest.mark.parametrize(
     "save",
     [
-        lambda content: yaml.safe_dump(content).encode("utf-16"),  # PowerShell's `>`
+        lambda content: yaml.safe_dump(content, line_break="\r\n").encode("utf-8-sig"),
+        lambda content: json.dumps(content, indent="\t").encode("utf-8-sig"),
         lambda content: yaml.safe_dump(content).encode() + b"---\n",
         lambda content: json.dumps(content, indent="\t").encode(),
     ],
@@ -309,32 +310,38 @@ def with_files(good: dict[str, Any], folder: Path, files: dict[str, bytes]) -> s
 @pytest.mark.parametrize(
     ("name", "content", "cause"),
     [
-        ("key", LOCKED, "is protected by a passphrase"),
-        ("key", PAIR.certificate_pem.encode(), "holds CERTIFICATE but no private key"),
-        ("key", Authority("other").issue("a", ["a"]).key_pem.encode(), "cannot be used together"),
-        ("crt", b"", "holds no certificate"),
-        ("ca", b"<html>", "holds no certificate: it is a web page"),
+        ("key", LOCKED, "without a passphrase"),
+        ("key", PAIR.certificate_pem.encode(), "`client-key`"),
+        ("key", Authority("other").issue("a", ["a"]).key_pem.encode(), "not a matching pair"),
+        ("crt", b"", "`client-certificate`"),
+        ("ca", b"<html>", "`certificate-authority` that is not PEM"),
+        ("ca", PAIR.certificate_pem.encode("utf-16"), "not PEM in UTF-8"),
     ],
-    ids=["passphrase", "no key", "another key", "empty", "a page"],
+    ids=["passphrase", "no key", "another key", "empty", "a page", "UTF-16"],
 )
 def test_an_unusable_certificate_is_named(
     good: dict[str, Any], tmp_path: Path, name: str, content: bytes, cause: str
 ) -> None:
-    """Loading a kubeconfig with a bad key, certificate or CA fails with the file and the cause.
+    """Loading a kubeconfig with a bad key, certificate or CA fails with the field and the cause.
 
     If that were left to the first connection, OpenSSL would prompt or blame the server.
     """
-    assert f"{tmp_path / name} {cause}" in refusal(with_files(good, tmp_path, {name: content}))
+    path = with_files(good, tmp_path, {name: content})
+    message = refusal(path)
+    assert path in message
+    assert cause in message
 
 
-def test_only_files_that_openssl_cannot_read_are_converted(
+def test_certificates_saved_on_windows_are_used_in_place(
     good: dict[str, Any], tmp_path: Path
 ) -> None:
-    """A CA file in UTF-16 is converted to plain PEM, while a plain key file is used in place.
-
-    A plain file is still read at each connection, so its rotation is picked up.
-    """
-    path = with_files(good, tmp_path, {"ca": PAIR.certificate_pem.encode("utf-16")})
-    settings = Kubeconfig(path).settings
-    assert Path(str(settings.ssl_ca_cert)).read_text("ascii") == PAIR.certificate_pem
-    assert str(settings.key_file) == str(tmp_path / "key")
+    """The files are read at each connection, so their rotation is picked up."""
+    texts = {
+        "ca": f"# Företag\n{PAIR.certificate_pem}",
+        "crt": PAIR.certificate_pem,
+        "key": PAIR.key_pem,
+    }
+    files = {name: text.replace("\n", "\r\n").encode("utf-8-sig") for name, text in texts.items()}
+    options = Kubeconfig(with_files(good, tmp_path, files)).pool.connection_pool_kw
+    used = [options[name] for name in ("ca_certs", "cert_file", "key_file")]
+    assert used == [str(tmp_path / name) for name in files]

@@ -31,7 +31,7 @@ def signature(method: str = "files", algorithm: str = "sha256") -> bytes:
         f"SHA256 (sub/a b) = {HEX}\n".encode(),
         f"SHA2-256(sub/a b)= {HEX}\n".encode(),
         f"\\{HEX} *sub\\\\a b\n".encode(),
-        f"{HEX.upper()}  .\\sub\\a b\r\n".encode("utf-16"),
+        f"{HEX.upper()}  .\\sub\\a b\r\n".encode(),
         f"{HEX}  sub/a b\r\n".encode("utf-8-sig"),
         f"SHA256 hash of sub\\a b:\r\n{HEX}\r\nCertUtil: -hashfile command completed.\r\n".encode(),
     ],
@@ -60,7 +60,7 @@ def test_paths_with_backslashes_or_decomposed_accents_are_matched() -> None:
         ("SHA256SUMS", b"\x1f\x8b\x08", "is packed with gzip"),
         ("SHA256SUMS", b"-----BEGIN PGP SIGNED MESSAGE-----\n", "line 1: .* PGP"),
         ("SHA256SUMS", b"\r\nAlgorithm   Hash   Path\r\n", "line 2: .* Get-FileHash"),
-        ("SHA256SUMS", f"{HEX}  a\n".encode("utf-16")[:-1], "is cut off"),
+        ("SHA256SUMS", f"{HEX}  a\n".encode("utf-16"), "SHA256SUMS is not UTF-8"),
         ("SHA256SUMS", f"{HEX}  a\n{'0' * 64}  ./a\n".encode(), "two digests"),
         *(
             ("SHA256SUMS", f"{HEX}  {path}\n".encode(), "no path below its own folder")

@@ -141,14 +141,20 @@ def test_a_file_and_a_missing_path_get_different_errors(tmp_path: Path) -> None:
         read(tmp_path / "missing")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-def test_the_first_rule_of_gitattributes_is_read_in_any_encoding(
+def test_the_first_rule_of_gitattributes_is_read_as_editors_save_it(
     tmp_path: Path, encoding: str, line_end: str
 ) -> None:
     (tmp_path / ".gitattributes").write_bytes(f"*.a filter=lfs{line_end}".encode(encoding))
     (tmp_path / "x.a").write_bytes(b"x")
     assert read(tmp_path)[1] == ManifestEntry("x.a", 1, sha(b"x"))
+
+
+def test_gitattributes_that_are_not_utf_8_are_named(tmp_path: Path) -> None:
+    (tmp_path / ".gitattributes").write_text("*.a filter=lfs\n", "utf-16")
+    with pytest.raises(ConfigurationError, match=r"\.gitattributes. is not UTF-8"):
+        read(tmp_path)
 
 
 def test_patterns_match_as_in_git(tmp_path: Path) -> None:

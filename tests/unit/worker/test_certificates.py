@@ -198,8 +198,8 @@ LOCKED = read_key(OTHER.pair.key_pem).private_bytes(
     ("name", "content", "expected"),
     [
         ("tls.key", LOCKED.decode(), "tls.key is protected by a passphrase"),
-        ("tls.key", OTHER.ca_pem, "tls.key holds CERTIFICATE but no private key"),
-        ("tls.crt", OTHER.pair.key_pem, "tls.crt holds PRIVATE KEY but no certificate"),
+        ("tls.key", OTHER.ca_pem, "tls.key holds no private key"),
+        ("tls.crt", OTHER.pair.key_pem, "tls.crt holds no certificate"),
         ("ca.crt", OTHER.ca_pem, "ca.crt did not sign tls.crt"),
         ("ca.crt", "<html>", "ca.crt holds no certificate: it is a web page"),
         ("tls.key", None, "it holds ca.crt, tls.crt"),

@@ -76,7 +76,6 @@ def test_a_file_that_is_not_an_export_is_refused_with_its_name_and_the_cause(
         "ends too early": packed[: len(packed) // 2],
         "packed with zstd": b"\x28\xb5\x2f\xfd",
         "a web page": b"<!DOCTYPE html>",
-        "Windows PowerShell": tree.name.encode("utf-16"),
     }
     sources = {
         "packed with ZIP": shutil.make_archive(str(tmp_path / "z"), "zip", tree.parent),
