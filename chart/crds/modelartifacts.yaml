@@ -330,6 +330,11 @@ spec:
                   description: >-
                     The ServiceAccount, endpoint and role whose short-lived keys the bucket last accepted. While a
                     token service fails to renew them, the artifact stays resolved.
+                credentialChecksum:
+                  type: string
+                  description: >-
+                    Four hex digits by which nodes recognize the credential of the Secret in `secretRef`. They send
+                    the source no other, whichever Secret a volume names.
                 lastAccess:
                   type: object
                   description: >-

@@ -158,6 +158,7 @@ class ArtifactStatus(Wire):
 
     `signers` has the labels of the signers whose signatures were verified. `accepted_role` names
     the ServiceAccount, endpoint and cloud role whose temporary keys the bucket last accepted.
+    `credential_checksum` tells nodes which credential they may send to the source.
     """
 
     observed_generation: int = 0
@@ -167,6 +168,7 @@ class ArtifactStatus(Wire):
     signers: tuple[str, ...] = ()
     accepted_role: str = ""
     last_access: LastAccess = LastAccess()
+    credential_checksum: str = ""
 
     @classmethod
     def from_wire(cls, wire: Mapping[str, Any]) -> Self:

@@ -53,7 +53,7 @@ def with_secret_hint(error: AttemptError) -> AttemptError:
         return error
     if error.cause is Cause.WEB_PAGE:  # a token would not get past a web filter
         return error
-    return error.reword(f"{error}; no token was sent, see nodePublishSecretRef")
+    return error.reword(f"{error}; no token was sent, see secretRef and nodePublishSecretRef")
 
 
 def with_overwrite_hint(error: AttemptError, kind: SourceKind) -> AttemptError:

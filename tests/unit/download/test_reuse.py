@@ -32,7 +32,7 @@ def first(node: NodeHarness) -> str:
 
 def second_revision(node: NodeHarness, files: dict[str, bytes] = SECOND) -> str:
     """Download and mount another revision for team-b; return its digest."""
-    digest = node.add_artifact("next", "team-b", repository="org/next", files=files)
+    digest = node.add_artifact("next", "team-b", repository="org/next", files=files, secret="hub")
     node.mount(digest, "u2", namespace="team-b", name="next", token="theirs")
     return digest
 

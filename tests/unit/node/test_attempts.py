@@ -22,8 +22,8 @@ TEAM_B = {"namespace": "team-b", "name": "copy"}
 def test_concurrent_mounts_join_one_attempt_and_bring_their_own_credentials(
     node: NodeHarness,
 ) -> None:
-    digest = node.add_artifact()
-    node.add_artifact("copy", "team-b", repository="other/copy")
+    digest = node.add_artifact(secret="hub")
+    node.add_artifact("copy", "team-b", repository="other/copy", secret="hub")
     node.hub.gate.clear()
     node.start()
     eventually(lambda: node.publish(digest, token="first")[0] == "ABORTED")
@@ -41,8 +41,8 @@ def test_a_refused_artifact_falls_back_to_the_next(node: NodeHarness) -> None:
 
     Each repository is listed with its own artifact's token.
     """
-    digest = node.add_artifact()
-    node.add_artifact("copy", "team-b", repository="other/copy")
+    digest = node.add_artifact(secret="hub")
+    node.add_artifact("copy", "team-b", repository="other/copy", secret="hub")
     both_joined = threading.Event()
 
     def check_token(token: Token | None) -> SourceError | None:
@@ -81,8 +81,8 @@ def test_the_next_artifact_needs_no_second_reservation(
     A gated repository can be listed and refuses its files only after space is reserved.
     """
     files = {"weights": b"w" * 6000}
-    digest = node.add_artifact(files=files)
-    node.add_artifact("copy", "team-b", repository="other/copy", files=files)
+    digest = node.add_artifact(files=files, secret="hub")
+    node.add_artifact("copy", "team-b", repository="other/copy", files=files, secret="hub")
     node.disk.total_bytes = 10_000
     both_joined = threading.Event()
     open_ = FakeOrigin.open
@@ -165,7 +165,7 @@ def test_a_denial_says_when_no_token_was_sent(node: NodeHarness, token: str) -> 
 
     An artifact's Secret reaches the node only if the volume names it too.
     """
-    digest = node.add_artifact()
+    digest = node.add_artifact(secret="hub")
     node.hub.fault_of_token = lambda _: SourceError(ResolutionReason.ACCESS_DENIED, "HTTP 401")
     node.start()
     eventually(lambda: "AccessDenied" in node.publish(digest, token=token)[1])

@@ -50,7 +50,7 @@ def test_an_exception_in_a_call_is_internal_and_its_text_is_withheld(
 def test_an_exception_in_an_attempt_is_recorded_as_a_failure(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    digest = node.add_artifact()
+    digest = node.add_artifact(secret="hub")
     node.start()
     with patch.object(node.hub, "file_url", side_effect=ZeroDivisionError(CANARY)):
         eventually(lambda: "an internal error" in node.publish(digest, token=CANARY)[1])
@@ -102,7 +102,7 @@ def test_no_credential_reaches_a_log_a_status_or_a_file(
     node: NodeHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    digest = node.add_artifact()
+    digest = node.add_artifact(secret="hub")
     node.hub.gate.clear()
     node.start()
     eventually(lambda: node.publish(digest, token=CANARY)[0] == "ABORTED")

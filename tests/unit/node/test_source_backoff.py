@@ -67,8 +67,8 @@ def test_an_earlier_releases_backoff_applies_to_all_sources_unless_only_peers_fa
 def test_the_backoff_of_one_artifact_does_not_delay_another_with_its_own_token(
     node: NodeHarness,
 ) -> None:
-    digest = node.add_artifact()
-    node.add_artifact("copy", "team-b")
+    digest = node.add_artifact(secret="hub")
+    node.add_artifact("copy", "team-b", secret="hub")
     node.hub.fault_of_token = only_good
     node.start()
     fail(node, digest, token="wrong")
@@ -80,7 +80,7 @@ def test_a_corrected_token_waits_only_the_first_minute(node: NodeHarness) -> Non
 
     A Pod with a wrong token cannot starve another Pod of the same artifact.
     """
-    digest = node.add_artifact()
+    digest = node.add_artifact(secret="hub")
     node.hub.fault_of_token = only_good
     node.start()
     fail(node, digest, token="wrong")
@@ -108,8 +108,8 @@ def test_two_dead_sources_each_back_off(node: NodeHarness) -> None:
 
 
 def test_a_running_attempt_goes_on_to_a_good_source(node: NodeHarness) -> None:
-    digest = node.add_artifact()
-    node.add_artifact("copy", "team-b", repository="other/copy")
+    digest = node.add_artifact(secret="hub")
+    node.add_artifact("copy", "team-b", repository="other/copy", secret="hub")
     both_joined = threading.Event()
 
     def down_without_token(token):
