@@ -24,7 +24,7 @@ from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.folders import list_folder, read_folder, read_pointer
 from gpustack_delivery.sources.hub_environment import read_authorities, read_endpoint, read_login
-from gpustack_delivery.terminal import Progress
+from gpustack_delivery.terminal import progress_bar
 from gpustack_delivery.worker.source_clients import open_source_client
 
 EMULATED_REPOSITORY: Final = "demo/model"
@@ -145,8 +145,8 @@ def open_folder(path: Path, patterns: Patterns) -> Model:
     """
     selection = Selection.parse(EMULATED_REPOSITORY, patterns)
     try:
-        with Progress("hashing") as progress:
-            manifest = Manifest.of(read_folder(path, patterns, on_progress=progress.show))
+        with progress_bar("hashing") as show_progress:
+            manifest = Manifest.of(read_folder(path, patterns, on_progress=show_progress))
     except SourceError as error:
         raise ConfigurationError(f"--model-dir: {error}: rename it") from error
     for entry in manifest.entries:
