@@ -140,6 +140,8 @@ class ForwardedRequest:
     body: bytes = field(default=b"", repr=False)
     server: str = ""
     """The base URL of a server to call instead of the API server."""
+    impersonation: tuple[tuple[str, str], ...] = ()
+    """The headers that make it another user's request; their names may repeat."""
 
 
 class ForwardedReply(Protocol):

@@ -71,6 +71,33 @@ rules:
   - apiGroups: [worker.gpustack.ai]
     resources: [modelartifacts, modelstores, modelstorebindings, modelprefetches]
     verbs: [get, list, watch, create, update, patch, delete]
+  # To make each write as its user, so that admission judges that user. These verbs are constrained impersonation, which
+  # allows nothing but the writes named here and in the Role below. Kubernetes before 1.35 ignores them.
+  - apiGroups: [worker.gpustack.ai]
+    resources: [modelartifacts, modelstores, modelstorebindings, modelprefetches]
+    verbs:
+      {{- include "gpustack-delivery.asTheUser" (list "create" "update" "patch" "delete") | nindent 6 }}
+  - apiGroups: [worker.gpustack.ai]
+    resources: [nodemodelstores]
+    verbs:
+      {{- include "gpustack-delivery.asTheUser" (list "delete") | nindent 6 }}
+  - apiGroups: [authentication.k8s.io]
+    resources: [serviceaccounts]
+    verbs: ["impersonate:serviceaccount"]
+  # Users, groups, UIDs, and userextras/KEY for every KEY, which RBAC can only express by "*".
+  - apiGroups: [authentication.k8s.io]
+    resources: ["*"]
+    verbs: ["impersonate:user-info"]
+  # Where it cannot act as the user, the worker refuses the writes whose user one of these may judge.
+  - apiGroups: [admissionregistration.k8s.io]
+    resources:
+      - validatingwebhookconfigurations
+      - mutatingwebhookconfigurations
+      - validatingadmissionpolicies
+      - validatingadmissionpolicybindings
+      - mutatingadmissionpolicies
+      - mutatingadmissionpolicybindings
+    verbs: [list]
   # To reject the delivery mode Node when the driver is not installed.
   - apiGroups: [storage.k8s.io]
     resources: [csidrivers]
@@ -124,11 +151,15 @@ rules:
   # For the Settings Secret. RBAC cannot restrict create by name.
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [create]
+    verbs:
+      - create
+      {{- include "gpustack-delivery.asTheUser" (list "create") | nindent 6 }}
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [gpustack-settings]
-    verbs: [patch]
+    verbs:
+      - patch
+      {{- include "gpustack-delivery.asTheUser" (list "patch") | nindent 6 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -112,10 +112,7 @@ class RequestAuthenticator:
             if groups or uid or extra:
                 raise internal("Internal error occurred: requested impersonation without a user")
             return caller
-        for access in _impersonations(caller, Caller(name, groups, uid, extra)):
-            decision = self._authorizer.decide(access)
-            if not decision.allowed:
-                raise self._impersonation_denied(caller, access, decision.reason, request)
+        self._authorize(caller, Caller(name, groups, uid, extra), request)
         if name.startswith(PREFIX) and not groups:
             groups = account_groups(name.removeprefix(PREFIX).partition(":")[0])
         if name == ANONYMOUS.name:
@@ -126,19 +123,52 @@ class RequestAuthenticator:
             groups = (*groups, everyone)
         return Caller(name, groups, uid, extra, caller.user_agent)
 
-    def _impersonation_denied(
-        self, caller: Caller, access: Access, reason: str, request: Request
-    ) -> ApiError:
-        """Return the 403 for a denied impersonation.
+    def _authorize(self, caller: Caller, wanted: Caller, request: Request) -> None:
+        """Raise a 403 unless the caller may send this request as `wanted`.
 
-        Since Kubernetes 1.36 it names the per-verb permission, which is checked last.
+        Since Kubernetes 1.36 a constrained right is tried first, and its refusal is the one shown.
         """
-        if not self._features.constrained_impersonation:
-            return access_denied(access, reason)
+        needed = _impersonations(caller, wanted)
+        refusal = self._refusal(needed)
+        if refusal is None:
+            return
+        mode = _constrained_mode(wanted) if self._features.constrained_impersonation else None
+        if mode is None:
+            raise refusal
         route = parse(request.method, request.path, request.query)
-        mode = {"serviceaccounts": "serviceaccount"}.get(access.plural, "user-info")
-        requested = replace(route.access(caller), verb=f"impersonate-on:{mode}:{route.verb}")
-        return access_denied(requested, reason)
+        action = replace(route.access(caller), verb=f"impersonate-on:{mode}:{route.verb}")
+        identity = [
+            replace(access, verb=f"impersonate:{mode}", group=_AUTHENTICATION) for access in needed
+        ]
+        if refusal := self._refusal([action, *identity]):
+            raise refusal
+
+    def _refusal(self, needed: Sequence[Access]) -> ApiError | None:
+        for access in needed:
+            if access.verb == "impersonate:user-info" and (reason := _never_constrained(access)):
+                return access_denied(access, reason)
+            decision = self._authorizer.decide(access)
+            if not decision.allowed:
+                return access_denied(access, decision.reason)
+        return None
+
+
+def _constrained_mode(wanted: Caller) -> str | None:
+    """Return the mode of constrained impersonation that takes a user; nodes' are not emulated."""
+    if wanted.name.startswith("system:node:"):
+        return None
+    if not wanted.name.startswith(PREFIX):
+        return "user-info"
+    return None if wanted.groups or wanted.uid or wanted.extra else "serviceaccount"
+
+
+def _never_constrained(access: Access) -> str:
+    """Return why no constrained right allows this part of an identity, or ""."""
+    if (access.plural, access.name) == ("groups", "system:masters"):
+        return "impersonating the system:masters group is not allowed"
+    if access.plural == "userextras" and "/" not in access.subresource:
+        return "impersonating an invalid key in extra is not allowed"
+    return ""
 
 
 def _impersonated_extra(headers: Headers) -> dict[str, tuple[str, ...]]:

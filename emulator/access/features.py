@@ -53,7 +53,7 @@ class Features:
 
     @property
     def constrained_impersonation(self) -> bool:
-        """Return whether impersonation can be granted for single verbs, which changes the 403."""
+        """Return whether impersonation can be granted for single verbs and resources."""
         return self.minor >= 36
 
 

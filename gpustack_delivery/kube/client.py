@@ -262,7 +262,7 @@ class KubeClient:
         return response
 
     def _request(self, forwarded: ForwardedRequest, seconds: float) -> Any:
-        headers = dict(forwarded.headers)
+        headers = urllib3.HTTPHeaderDict([*forwarded.headers.items(), *forwarded.impersonation])
         server = forwarded.server or self._base
         bearer = self._identity.authorization()
         if bearer:

@@ -4,6 +4,7 @@ A missing permission fails a test, but a needless one would go unnoticed without
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
 from typing import Any
 
 Right = tuple[str, str, str]
@@ -45,12 +46,17 @@ class Rights:
         return [_line(right) for right in sorted(self.granted - self.used)]
 
     def breaches(self, reasons: Mapping[str, str]) -> Iterator[str]:
-        """Yield a message for each unused permission missing in `reasons`, and each stale entry."""
-        idle = set(self.idle())
-        for line in sorted(idle - reasons.keys()):
-            yield f"{line}: granted and never used; take it from the chart, or give a reason"
-        for line in sorted(reasons.keys() - idle):
-            yield f"{line}: listed as never used, but used or not granted; remove the line"
+        """Yield a message for each unused permission missing in `reasons`, and each stale entry.
+
+        An entry is a glob pattern.
+        """
+        idle = self.idle()
+        for line in idle:
+            if not any(fnmatchcase(line, entry) for entry in reasons):
+                yield f"{line}: granted and never used; take it from the chart, or give a reason"
+        for entry in sorted(reasons):
+            if not any(fnmatchcase(line, entry) for line in idle):
+                yield f"{entry}: listed as never used, but used or not granted; remove the line"
 
 
 def _line(right: Right) -> str:

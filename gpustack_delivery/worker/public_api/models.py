@@ -1,9 +1,9 @@
 """`worker.gpustack.ai/v1`: proxies requests for the five kinds to their stored version.
 
-An authorized request goes to `v1alpha1` under the worker's identity, with the client's query, patch
-and options, and the response is converted back. The API server's validation, webhooks and conflicts
-thus apply unchanged. A status in a body is ignored, since the stored kinds have a `status`
-subresource and this API does not.
+An authorized request goes to `v1alpha1` with the client's query, patch and options, and the
+response is converted back. The API server's validation, webhooks and conflicts thus apply
+unchanged. A status in a body is ignored, since the stored kinds have a `status` subresource and
+this API does not.
 """
 
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from gpustack_delivery.api_types.resources import STORED_VERSION, Json
+from gpustack_delivery.api_types.resources import STORED_VERSION, Json, Resource
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.net.transport import USER_AGENT
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedReply, ForwardedRequest
@@ -37,8 +37,8 @@ from gpustack_delivery.worker.public_api.tables import (
     layouts,
 )
 from gpustack_delivery.worker.public_api.watching import BOOKMARK, PublicWatchBody, UpstreamWatch
+from gpustack_delivery.worker.public_api.writes.as_caller import TIMEOUT_SECONDS, CallerWrites
 
-TIMEOUT_SECONDS: Final = 30.0
 _JSON: Final = "application/json"
 _FORWARDED_HEADERS: Final = ("Warning", "Retry-After")
 
@@ -57,7 +57,11 @@ class ModelsApi:
         self._clock = clock
 
     def handle(
-        self, info: RequestInfo, request: Request, may_create: Callable[[], bool]
+        self,
+        info: RequestInfo,
+        request: Request,
+        writes: CallerWrites,
+        may_create: Callable[[], bool],
     ) -> Response:
         """Forward an authorized request to the stored API version, and convert the response.
 
@@ -68,6 +72,7 @@ class ModelsApi:
         Args:
             info: the parsed request; never a subresource.
             request: the request.
+            writes: makes the caller's writes.
             may_create: checks the create permission, which applying a new object needs.
 
         Raises:
@@ -108,7 +113,10 @@ class ModelsApi:
         if query:
             path += f"?{query}"
         forwarded = ForwardedRequest(request.method, path, headers, body)
-        reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
+        if request.method == "GET":
+            reply = self._forwarder.forward(forwarded, timeout_seconds=TIMEOUT_SECONDS)
+        else:
+            reply = writes.forward(forwarded, _stored_resource(info), info.namespace)
         return self._buffered_response(reply, info, layout)
 
     def _body(
@@ -204,6 +212,9 @@ def _accept(wanted: ResponseFormat, verb: str) -> str:
     return f"{_JSON};as={kind};g=meta.k8s.io;v=v1"
 
 
+def _stored_resource(info: RequestInfo) -> Resource:
+    return replace(info.served.resource, version=STORED_VERSION)
+
+
 def _stored_path(info: RequestInfo) -> str:
-    resource = replace(info.served.resource, version=STORED_VERSION)
-    return resource.path(info.namespace, info.name)
+    return _stored_resource(info).path(info.namespace, info.name)

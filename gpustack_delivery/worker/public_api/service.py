@@ -47,6 +47,7 @@ from gpustack_delivery.worker.public_api.statuses import (
     status_response,
     unavailable,
 )
+from gpustack_delivery.worker.public_api.writes.as_caller import CallerWrites
 
 # The first segments of the API's paths.
 PATHS: Final = frozenset({"apis", "openapi"})
@@ -79,6 +80,7 @@ class PublicApi:
     ) -> None:
         self._options = options
         self._kube = kube
+        self._forwarder = forwarder
         self._clock = clock
         self._source = certificate
         self._certificate: ServingCertificate | None = None
@@ -216,10 +218,14 @@ class PublicApi:
         self._access.authorize(caller, info.action)
         if info.subresource == PROGRESS:
             return document(self._progress.progress(info.namespace, info.name))
+        own_service = (self._options.namespace, self._options.webhook_service)
+        writes = CallerWrites(caller, self._kube, self._forwarder, own_service)
         if info.served.resource == request_info.SETTINGS:
-            return self._settings.handle(info, request)
+            return self._settings.handle(info, request, writes)
         create = replace(info.action, verb="create")
-        return self._models.handle(info, request, lambda: self._access.allows(caller, create))
+        return self._models.handle(
+            info, request, writes, lambda: self._access.allows(caller, create)
+        )
 
 
 def _as_status_error(error: KubeError) -> StatusError:

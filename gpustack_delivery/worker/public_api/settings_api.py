@@ -21,7 +21,7 @@ from gpustack_delivery.worker.public_api.request_info import (
     negotiate_format,
 )
 from gpustack_delivery.worker.public_api.settings_edits import read_edit
-from gpustack_delivery.worker.public_api.settings_store import SettingsSecret, SettingsStore
+from gpustack_delivery.worker.public_api.settings_store import SettingsSecret, SettingsStore, Writes
 from gpustack_delivery.worker.public_api.statuses import (
     JSON,
     StatusError,
@@ -47,7 +47,7 @@ class SettingsApi:
         self._clock = clock
         self._store = store
 
-    def handle(self, info: RequestInfo, request: Request) -> Response:
+    def handle(self, info: RequestInfo, request: Request, writes: Writes) -> Response:
         """Handle an authorized request.
 
         Raises:
@@ -71,7 +71,7 @@ class SettingsApi:
                 return self._watch(info, wanted)
         edit, warnings = read_edit(info, request)
         if edit:
-            setting = self._store.edit(edit)
+            setting = self._store.edit(edit, writes)
         else:
             setting = self._get(info.name)
         message = setting["status"].get("message")

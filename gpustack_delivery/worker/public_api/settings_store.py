@@ -9,13 +9,14 @@ import base64
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, Protocol
 
 from gpustack_delivery.api_types.resources import (
     CSI_DRIVERS,
     DRIVER_NAME,
     SECRETS,
     Json,
+    Resource,
 )
 from gpustack_delivery.decisions.kept_settings import (
     KEPT_WITHOUT_A_KEY,
@@ -81,6 +82,16 @@ class Edit:
     value: str | None
     version: str = ""
     dry_run: bool = False
+
+
+class Writes(Protocol):
+    """Writes the Secret on behalf of whoever edits a Setting."""
+
+    def create(self, resource: Resource, body: Json, namespace: str) -> Json:
+        """Create an object, and return it as it is stored."""
+
+    def merge_patch(self, resource: Resource, name: str, patch: Json, namespace: str) -> Json:
+        """Patch an object, and return it as it is stored."""
 
 
 class SettingsStore:
@@ -174,11 +185,12 @@ class SettingsStore:
             }
         return objects
 
-    def edit(self, edit: Edit) -> Json:
+    def edit(self, edit: Edit, writes: Writes) -> Json:
         """Validate an edit, store it unless it is a dry run, and return the Setting as it is then.
 
         Raises:
-            StatusError: there is no such Setting, the value is bad, or the version is old.
+            StatusError: there is no such Setting, the value is bad, the version is old, or the
+                write is forbidden.
             KubeError: the API request failed.
         """
         for _ in range(_ATTEMPTS):
@@ -188,7 +200,7 @@ class SettingsStore:
             version = current.secret_version
             if not edit.dry_run:
                 try:
-                    secret = self._write(edit.name, after.get(edit.name), current)
+                    secret = self._write(writes, edit.name, after.get(edit.name), current)
                 except ConflictError, AlreadyExistsError, NotFoundError:
                     continue  # a concurrent write: read and validate again
                 version = secret["metadata"]["resourceVersion"]
@@ -222,7 +234,7 @@ class SettingsStore:
             return False
         return get_or_none(self._kube, CSI_DRIVERS, DRIVER_NAME) is None
 
-    def _write(self, name: str, value: str | None, current: SettingsSecret) -> Json:
+    def _write(self, writes: Writes, name: str, value: str | None, current: SettingsSecret) -> Json:
         data = {}
         notes = {}
         if value is not None:
@@ -233,13 +245,13 @@ class SettingsStore:
         if current.secret_version:
             metadata = {"resourceVersion": current.secret_version, **notes}
             patch = {"metadata": metadata, "data": {name: data.get(name)}}
-            return self._kube.merge_patch(SECRETS, SECRET_NAME, patch, self.namespace)
+            return writes.merge_patch(SECRETS, SECRET_NAME, patch, self.namespace)
         secret = {
             **SECRETS.type_meta,
             "metadata": {"name": SECRET_NAME, "namespace": self.namespace, **notes},
             "data": data,
         }
-        return self._kube.create(SECRETS, secret, self.namespace)
+        return writes.create(SECRETS, secret, self.namespace)
 
 
 def _invalid(edit: Edit, problem: str) -> StatusError:

@@ -74,7 +74,7 @@ class History:
         way = self.random.choice(["secret", "secret", "secret", "api", "delete"])
         if way == "api":
             with suppress(StatusError):
-                self.api.edit(Edit(*edits.popitem()))
+                self.api.edit(Edit(*edits.popitem()), self.kube)
         elif way == "delete" and self.secret:
             self.kube.remove(SECRETS, settings.SECRET_NAME, NAMESPACE)
         else:

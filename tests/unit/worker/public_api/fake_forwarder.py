@@ -5,7 +5,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from gpustack_delivery.errors import KubeError
-from gpustack_delivery.ports import ForwardedRequest
+from gpustack_delivery.ports import ApiForwarder, ForwardedRequest
+from gpustack_delivery.worker.public_api.front_proxy import AuthenticatedUser
+from gpustack_delivery.worker.public_api.writes.as_caller import CallerWrites
+from tests.unit.emulated_kube import EmulatedKube
 
 
 class Reply:
@@ -47,3 +50,8 @@ class FakeForwarder:
         if isinstance(self.reply, KubeError):
             raise self.reply
         return self.reply
+
+
+def writes_through(forwarder: ApiForwarder) -> CallerWrites:
+    """Return the writes of a user in a cluster that has no webhooks or policies."""
+    return CallerWrites(AuthenticatedUser("alice"), EmulatedKube(), forwarder, ("own", "worker"))

@@ -10,7 +10,7 @@ from gpustack_delivery.worker.public_api.request_info import parse
 from gpustack_delivery.worker.public_api.rewriting import APPLY_PATCH, PUBLIC
 from gpustack_delivery.worker.public_api.statuses import StatusError
 from tests.unit.fakes import ManualClock
-from tests.unit.worker.public_api.fake_forwarder import FakeForwarder, Reply
+from tests.unit.worker.public_api.fake_forwarder import FakeForwarder, Reply, writes_through
 
 PATH = f"/apis/{PUBLIC}/namespaces/team-a/modelartifacts/model"
 
@@ -20,7 +20,8 @@ def forwarded_uid(metadata: object, content_type: str = APPLY_PATCH) -> object:
     forwarder = FakeForwarder(Reply(200, {"metadata": {"uid": "stored"}}))
     body = json.dumps({"apiVersion": PUBLIC, "metadata": metadata}).encode()
     request = Request("PATCH", PATH, PATH, "", Headers([("Content-Type", content_type)]), body)
-    ModelsApi(forwarder, ManualClock()).handle(parse(request), request, may_create=lambda: False)
+    api = ModelsApi(forwarder, ManualClock())
+    api.handle(parse(request), request, writes_through(forwarder), may_create=lambda: False)
     return json.loads(forwarder.requests[-1].body)["metadata"].get("uid")
 
 

@@ -33,7 +33,7 @@ def test_a_reset_annotation_does_not_excuse_a_later_loss_of_the_setting() -> Non
     with ControllerHarness(kube) as run:
         set_setting(kube, settings.CA_BUNDLE, "hub-ca")
         run.settle()
-        SettingsStore(kube, NAMESPACE, {}).edit(Edit(name, None))
+        SettingsStore(kube, NAMESPACE, {}).edit(Edit(name, None), kube)
         run.settle()
         assert not run.settings.values()[name]
         assert not kube.all(SECRETS)[0]["metadata"].get("annotations")

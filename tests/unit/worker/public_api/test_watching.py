@@ -13,7 +13,7 @@ from gpustack_delivery.worker.public_api.models import ModelsApi
 from gpustack_delivery.worker.public_api.request_info import parse
 from gpustack_delivery.worker.public_api.watching import PublicWatchBody
 from tests.unit.fakes import ManualClock
-from tests.unit.worker.public_api.fake_forwarder import Reply
+from tests.unit.worker.public_api.fake_forwarder import Reply, writes_through
 
 PATH = "/apis/worker.gpustack.ai/v1/namespaces/team-a/modelartifacts"
 
@@ -67,7 +67,8 @@ class FakeApiServer:
         """Open a public watch with this query."""
         query = f"watch=1&{query}"
         request = Request("GET", f"{PATH}?{query}", PATH, query, Headers())
-        response = ModelsApi(self, self.clock).handle(parse(request), request, lambda: False)
+        api = ModelsApi(self, self.clock)
+        response = api.handle(parse(request), request, writes_through(self), lambda: False)
         assert isinstance(response.body, PublicWatchBody)
         return response.body
 
