@@ -190,7 +190,7 @@ def test_the_plugin_reads_no_secret_and_no_proxy(port: int, more: set[str]) -> N
     rules = rules_of("model-manager", {"modelManager": {"port": port}})
     resources = {resource for rule in rules for resource in rule["resources"]}
     own = {"modelartifacts", "nodemodelstores", "nodemodelstores/status", "configmaps", "events"}
-    assert resources == own | more
+    assert resources == own | {"modelgrants"} | more
     writes = {
         (resource, verb)
         for rule in rules
