@@ -6,7 +6,7 @@ Each term creates its own informers, and starts the controllers once all informe
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from gpustack_delivery.api_types.consumers import INSTANCES, MODEL_DEPLOYMENTS
@@ -108,17 +108,8 @@ class LeaderTerm:
             Health(clock, observer, self._informers, self._settings, nodes),
             PullPods(context),
             SuspectPods(context),
+            *_optional_controllers(context, options, ca_pem),
         ]
-        if options.startup_taint:
-            self._controllers.append(StartupTaint(context, options.startup_taint))
-        if options.runs_consumers:
-            self._controllers += [
-                Consumers(context, MODEL_DEPLOYMENTS),
-                Consumers(context, INSTANCES),
-            ]
-        if name := options.webhook_configuration:
-            of_pods = options.pod_webhook_configuration
-            self._controllers.append(CaBundleWriter(context, name, ca_pem, of_pods))
         self._informers.prefetches.subscribe(lambda _key, _old, _new: on_prefetch_change())
         self._started: list[LeaderComponent] = []
         self._stopping = self._complete = False
@@ -160,3 +151,15 @@ class LeaderTerm:
             self._started.append(controller)
             controller.start()
         self._complete = True
+
+
+def _optional_controllers(
+    context: ControllerContext, options: WorkerOptions, ca_pem: Callable[[], str]
+) -> Iterator[LeaderComponent]:
+    if options.startup_taint:
+        yield StartupTaint(context, options.startup_taint)
+    if options.runs_consumers:
+        yield Consumers(context, MODEL_DEPLOYMENTS)
+        yield Consumers(context, INSTANCES)
+    if name := options.webhook_configuration:
+        yield CaBundleWriter(context, name, ca_pem, options.pod_webhook_configuration)

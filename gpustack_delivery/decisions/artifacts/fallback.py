@@ -13,10 +13,16 @@ from gpustack_delivery.api_types.artifact import (
     DEGRADED,
     HUB_UNREACHABLE,
     ArtifactStatus,
+    DigestSource,
+    Resolved,
 )
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, holds
-from gpustack_delivery.decisions.artifacts.artifact_conditions import with_degraded
-from gpustack_delivery.decisions.entitlement import is_withheld
+from gpustack_delivery.decisions.artifacts.artifact_conditions import (
+    with_condition,
+    with_degraded,
+    with_success,
+)
+from gpustack_delivery.decisions.entitlement import PENDING, is_withheld
 from gpustack_delivery.errors import ResolutionReason
 
 QUIET_SECONDS: Final = 120.0
@@ -31,6 +37,12 @@ NO_COPY_REMEDY: Final = (
 )
 NO_COPY: Final = f"no node has this model and the hub could not be reached; {NO_COPY_REMEDY}"
 _UNREACHABLE: Final = Condition(HUB_UNREACHABLE, TRUE, "NoAnswer", FALLBACK_NOTE)
+
+
+def fall_back(status: ArtifactStatus, expected_digest: str, now: float) -> ArtifactStatus:
+    """Return the status of an artifact that resolves to its expected digest without the hub."""
+    resolved = Resolved(float(int(now)), expected_digest, DigestSource.EXPECTED)
+    return with_condition(with_success(status, resolved, now, FALLBACK_NOTE), PENDING, now)
 
 
 def idle_pause(status: ArtifactStatus, now: float, interval_seconds: float) -> float:

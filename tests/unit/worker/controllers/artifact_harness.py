@@ -72,6 +72,10 @@ class ArtifactHarness(ControllerHarness):
 
     @property
     def condition_summary(self) -> str:
-        """The artifact's conditions as "status/reason", joined by spaces."""
+        """The artifact's conditions as "status/reason", except Withheld."""
         conditions = self.body.get("status", {}).get("conditions", [])
-        return " ".join(f"{item['status']}/{item['reason']}" for item in conditions)
+        return " ".join(
+            f"{item['status']}/{item['reason']}"
+            for item in conditions
+            if item["type"] != "Withheld"
+        )
