@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from gpustack_delivery.errors import HostError
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.store.checks.comparing import restore_permissions
 from gpustack_delivery.store.files import log_host_error, read_record, walk
@@ -107,12 +108,19 @@ class Migration:
             with suppress(OSError):  # the next import resumes from its intact files
                 folder.rename(self._root.import_of(digest))
             return
-        present = self._trees.marker(digest)
-        if present and marker.was_open_to_all:  # an intact copy stays, and the import is deleted
-            self._trees.record_check(present, replace(present, was_open_to_all=True))
+        if marker.was_open_to_all:
+            self._flag_published_copy(digest)
         self._publish_import(folder, marker)
         if published := self._trees.marker(digest):
             self._pending += self._steps_of_tree(published)
+
+    def _flag_published_copy(self, digest: str) -> None:
+        """Store an import's flag in the published copy, if any, which stays in place of it."""
+        if present := self._trees.marker(digest):
+            self._trees.record_check(present, replace(present, was_open_to_all=True))
+            stored = read_marker(self._root.folder_of(digest), digest)
+            if stored and not stored.was_open_to_all:
+                raise HostError(f"the marker of {digest} cannot be written")
 
     def _store_marker(self, marker: Marker) -> None:
         """Replace an old marker with what was read from it."""

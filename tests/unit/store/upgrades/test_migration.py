@@ -264,8 +264,13 @@ def test_a_starting_plugin_publishes_a_waiting_import(node, version):
 
 
 def test_a_waiting_import_of_a_published_model_leaves_that_copy_and_its_own_flag(tmp_path):
+    """The import stays until the flag is on the disk."""
     unpack(tmp_path)
     publish_as_first_builds(tmp_path, FILES, attempt=1, source="Hub")
+    obstacle = tmp_path / "published" / hex_of(WAITING) / "marker.tmp"
+    obstacle.mkdir()
+    with opened(tmp_path):
+        obstacle.rmdir()
     with opened(tmp_path):
         marker = stored_marker(tmp_path, WAITING)
     assert (marker["source"], marker["audience"]["scope"]) == ("Hub", "Everyone")
