@@ -157,6 +157,11 @@ spec:
                   format: int64
                   description: The generation of the spec that the plugin applies.
                   minimum: 0
+                peerFingerprint:
+                  type: string
+                  description: >-
+                    The SHA-256 of the certificate on the plugin's peer port, in hex. Other plugins send requests
+                    only to a server with this certificate, and do not use a node without one.
                 zoneAware:
                   type: boolean
                   description: Whether the plugin considers the zones of other nodes when it downloads from them.

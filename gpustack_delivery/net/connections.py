@@ -102,8 +102,7 @@ class _TlsConnection(_TrackedConnection, HTTPSConnection):
         if self.ssl_context is None:
             self.ssl_context = self._own_context()
         super().connect()
-        # Peers are unverified on purpose (`verify=False`). This stops urllib3 from warning about
-        # it.
+        # `verify=False` is always on purpose. This stops urllib3 from warning about it.
         self.is_verified = True
 
     def _own_context(self) -> ssl.SSLContext:

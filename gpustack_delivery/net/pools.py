@@ -9,6 +9,7 @@ import urllib3
 from requests.adapters import HTTPAdapter
 
 from gpustack_delivery.net.connections import use_tracked_connections
+from gpustack_delivery.net.pinning import PinnedPools
 from gpustack_delivery.net.transport import proxy_headers
 
 _POOLS: Final = 16
@@ -52,9 +53,16 @@ class _SessionAdapter(HTTPAdapter):
         conn.cert_reqs = self._context.verify_mode
 
 
-def new_pool_manager(proxy: str | None, context: ssl.SSLContext) -> urllib3.PoolManager:
-    """Return the connection pools for file content. Without a `proxy`, they connect directly."""
+def new_pool_manager(
+    proxy: str | None, context: ssl.SSLContext, *, pinned: bool = False
+) -> urllib3.PoolManager:
+    """Return the connection pools for file content. Without a `proxy`, they connect directly.
+
+    Pools that are `pinned` always do, and refuse any URL without a fingerprint.
+    """
     options: Any = {"num_pools": _POOLS, "maxsize": _CONNECTIONS, "ssl_context": context}
+    if pinned:
+        return use_tracked_connections(PinnedPools(**options))
     if not proxy:
         return use_tracked_connections(urllib3.PoolManager(**options))
     options.update(proxy_headers=proxy_headers(proxy), proxy_ssl_context=context)

@@ -5,8 +5,9 @@ a *chain*, in which each reads from the one before it. Only the first, the chain
 from ready nodes or from the origin. `decisions.chain` has the rules for this, and this package does
 the I/O.
 
-Peers are not trusted with content. A listing must hash to the requested digest, and every file must
-hash to its digest in that listing.
+A node sends requests only to a peer that has the certificate which that peer's status names.
+Even so, peers are not trusted with content. A listing must hash to the requested digest, and every
+file must hash to its digest in that listing.
 
     sync              `PeerSync`, through which the plugin uses this package
     options           the command-line flags
@@ -15,6 +16,7 @@ hash to its digest in that listing.
 Serving:
 
     server            the HTTPS server
+    identity          its certificate
     tokens            authentication by TokenReview
     served_downloads  the progress of running downloads, as other nodes see it
 
@@ -28,4 +30,5 @@ Downloading:
     other_trees       finds unchanged files in other nodes' other trees
     directory         looks up the nodes, and the trees that they hold
     client            sends the requests to other nodes
+    closed_ports      finds out why a peer did not answer, for the node's status
 """

@@ -1,14 +1,14 @@
 """Looks up which nodes serve peers and which trees they hold, from Pods and NodeModelStores.
 
-A plugin's Pod gives its address, and its node's NodeModelStore names its zone and says which
-digests are ready or downloading there. The result for one digest is a `Roster`. Nothing is watched,
-so a node that is not downloading causes no load.
+A plugin's Pod gives its address, and its node's NodeModelStore names its certificate and its zone,
+and says which digests are ready or downloading there. The result for one digest is a `Roster`.
+Nothing is watched, so a node that is not downloading causes no load.
 
 If every downloading node listed all these objects, the API server's traffic would grow with the
 square of the number of nodes. A node therefore first lists one page of `SMALL_FLEET` plugin Pods:
 
 - If that page has all plugins, the node lists the NodeModelStores itself.
-- Otherwise it asks the first plugin of the page for the roster. All nodes get the same page, so
+- Otherwise it asks the first plugin of the page that it can verify. All nodes get the same page, so
   they all ask the same *lister*. The lister makes at most one list a second, and uses it for all
   requests that arrived before the list began.
 - If the lister fails, the node tries the next two plugins, and then lists everything itself. But if
@@ -21,6 +21,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from math import inf
 from typing import Final, NamedTuple
 
@@ -31,8 +32,9 @@ from gpustack_delivery.api_types.plugin_pods import COMPONENT_SELECTOR, PluginPo
 from gpustack_delivery.api_types.resources import NODE_MODEL_STORES, PODS, Json
 from gpustack_delivery.decisions.chain.slow_sources import FAILED_COOLDOWN_SECONDS, Cooldowns
 from gpustack_delivery.errors import AttemptError, FailureReason, ForbiddenError, KubeError
-from gpustack_delivery.kube.objects import list_pages
+from gpustack_delivery.kube.objects import get_or_none, list_pages
 from gpustack_delivery.net.open_requests import current_request
+from gpustack_delivery.net.pinning import is_fingerprint, pinned
 from gpustack_delivery.peers.client import PeerClient, lacks_api_server, timed_out
 from gpustack_delivery.peers.messages import Roster
 from gpustack_delivery.ports import Clock, Kube, ListSelection
@@ -58,11 +60,11 @@ class HeldTree:
 
 
 class _Store(NamedTuple):
-    """What a lookup needs of a NodeModelStore. The zone is "" if the node has none."""
+    """What a lookup needs of a NodeModelStore. Zone and fingerprint are "" if it has none."""
 
     node: str
     zone: str
-    zone_aware: bool
+    fingerprint: str
     models: list[Json]
 
 
@@ -80,14 +82,14 @@ class _Fleet:
         self._encoded: dict[str, bytes] = {}
         self._lock = threading.Lock()
         self._zones: dict[str, str] = {}
-        self._zone_aware: set[str] = set()
+        self._fingerprints: dict[str, str] = {}
         self.entries = 0
         for store in _read_all(stores, _read_store):
             self._add(store.node, store.models)
             if store.zone and store.node in urls:
                 self._zones[store.node] = store.zone
-            if store.zone_aware:
-                self._zone_aware.add(store.node)
+            if store.fingerprint and store.node in urls:
+                self._fingerprints[store.node] = store.fingerprint
 
     def roster(self, digest: str) -> Roster:
         urls = self._urls
@@ -96,10 +98,7 @@ class _Fleet:
             ready = tuple(node for node in self.trees[digest].nodes if node in urls)
         downloading = self._downloading.get(digest, {})
         serving = {node: size for node, size in downloading.items() if node in urls}
-        # An older plugin would not take its place in a chain that is sorted by zones.
-        if not self._zone_aware.issuperset(serving):
-            return Roster(urls, ready, serving)
-        return Roster(urls, ready, serving, self._zones)
+        return Roster(urls, ready, serving, self._zones, self._fingerprints)
 
     def encoded_roster(self, digest: str) -> bytes:
         # All unknown digests have the same roster, and share one cache entry.
@@ -172,14 +171,22 @@ class Directory:
 
     Args:
         namespace: the namespace of the plugins' Pods.
+        found: is called with the URLs that each lookup has found.
 
     Attributes:
         api_failures: grows whenever the API server fails a request of this node.
     """
 
     def __init__(
-        self, kube: Kube, client: PeerClient, clock: Clock, own_node: str, namespace: str
+        self,
+        kube: Kube,
+        client: PeerClient,
+        clock: Clock,
+        own_node: str,
+        namespace: str,
+        found: Callable[[Iterable[str]], None] = lambda _: None,
     ) -> None:
+        self._found = found
         self.own_node = own_node
         self.api_failures = 0
         self._kube = kube.within(_API_SECONDS)
@@ -195,14 +202,15 @@ class Directory:
     def look_up(self, digest: str) -> Roster:
         """Return the nodes that have or download a digest, from a list begun after this call.
 
-        The roster is empty if the plugin is not permitted to list Pods or NodeModelStores.
+        Its URLs are pinned, and it has none for a plugin that cannot be verified. It is empty if
+        this plugin is not permitted to list Pods or NodeModelStores.
 
         Raises:
             AttemptError: the API server has failed, the peers that list for this node are
                 overloaded, or the request to one of them was aborted (`Canceled`).
         """
         try:
-            return self._look_up(digest)
+            roster = self._look_up(digest).verifiable()
         except ForbiddenError as error:  # a retry would be refused too
             _log.error("no peer is used, the plugin may not look them up: %s", error.detail)
             return Roster()
@@ -210,6 +218,8 @@ class Directory:
             self.api_failures += 1
             reason = FailureReason.SOURCE_UNAVAILABLE
             raise AttemptError(reason, str(error), detail=error.detail) from None
+        self._found(roster.urls.values())
+        return roster
 
     def reaches_api_server(self) -> bool:
         """Return whether the API server answers the smallest list of NodeModelStores."""
@@ -265,11 +275,11 @@ class Directory:
         urls = _urls(_read_all(page.items, PluginPod.from_wire), self.own_node)
         if not page.continue_token:
             return self._fleet(urls).roster(digest)
-        listers = [url for url in urls.values() if not self.in_cooldown(f"{url}/nodes")]
+        rested = {node: url for node, url in urls.items() if not self.in_cooldown(f"{url}/nodes")}
         # If all have failed, the cause was probably a shared one, and may have ended.
-        for url in (listers or list(urls.values()))[:_LISTERS]:
+        for url, fingerprint in islice(self._verifiable(rested or urls), _LISTERS):
             try:
-                return self._client.roster(url, digest)
+                return self._client.roster(pinned(url, fingerprint), digest)
             except AttemptError as error:
                 request = current_request()
                 if request and request.aborted:  # not the lister's failure
@@ -280,7 +290,27 @@ class Directory:
                     self._overloaded_at = self._clock.monotonic()
         if self._clock.monotonic() < self._overloaded_at + FAILED_COOLDOWN_SECONDS:
             raise AttemptError(FailureReason.SOURCE_UNAVAILABLE, "no other plugin lists the nodes")
+        if not self._fingerprint(self.own_node):  # every node would list, and find nobody
+            return Roster()
         return self._fleet(self._all_urls()).roster(digest)
+
+    def _verifiable(self, urls: dict[str, str]) -> Iterator[tuple[str, str]]:
+        """Yield the URL and the fingerprint of each plugin whose status has one.
+
+        If not even this node's status has one, the CRD drops the field, and the search ends.
+        """
+        for node, url in urls.items():
+            fingerprint = self._fingerprint(node)
+            if fingerprint:
+                yield url, fingerprint
+            elif not self._fingerprint(self.own_node):
+                return
+
+    def _fingerprint(self, node: str) -> str:
+        store = get_or_none(self._kube, NODE_MODEL_STORES, node)
+        return next(
+            (one.fingerprint for one in _read_all([store] if store else [], _read_store)), ""
+        )
 
     def _list_for_peers(self, awaited: _NextList) -> None:
         """List the plugin Pods and NodeModelStores for waiting peers, within the rate limit."""
@@ -336,10 +366,11 @@ def _urls(pods: Iterable[PluginPod], own_node: str) -> dict[str, str]:
 def _read_store(store: Json) -> _Store:
     metadata = store["metadata"]
     status = store.get("status") or {}
+    fingerprint = status.get("peerFingerprint", "")
     return _Store(
         node=metadata["name"],
         zone=(metadata.get("labels") or {}).get(ZONE_LABEL, ""),
-        zone_aware=status.get("zoneAware") is True,
+        fingerprint=fingerprint if is_fingerprint(fingerprint) else "",
         models=list(status.get("models") or ()),
     )
 

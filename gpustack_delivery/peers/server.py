@@ -24,6 +24,7 @@ during the response.
 import logging
 import os
 import re
+import ssl
 import stat
 import threading
 from collections.abc import Callable, Iterator
@@ -39,7 +40,6 @@ from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.errors import HostError, KubeError
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.httpd import FileSlice, HttpError, Request, Response, Server, ServerLimits
-from gpustack_delivery.httpd.certificates import self_signed, server_context
 from gpustack_delivery.peers.messages import (
     PROGRESS_HEADER,
     SUSPECT_HEADER,
@@ -109,6 +109,7 @@ class PeerServer(Server):
 
     Args:
         address: the host and port to listen on; port 0 takes a free one.
+        tls: holds the certificate that the node's status names.
         roster: returns a digest's `Roster` as JSON, or None if the API server fails.
         slots: limits the concurrent file responses.
         authenticate: checks a bearer token, and may raise `KubeError`. None turns the check off.
@@ -120,6 +121,7 @@ class PeerServer(Server):
         self,
         address: tuple[str, int],
         *,
+        tls: ssl.SSLContext,
         trees: Trees,
         downloads: ServedDownloads,
         roster: Callable[[str], bytes | None],
@@ -134,16 +136,12 @@ class PeerServer(Server):
         self._roster = roster
         self._slots = slots
         self._authenticate = authenticate
-        # Peers do not verify the certificate; they verify the content by its digest.
-        context = server_context(self_signed(["localhost", "127.0.0.1"]))
         limits = ServerLimits(
             header_seconds=HEADER_SECONDS,
             body_bytes=0,
             connections=slots.count + _EXTRA_CONNECTIONS,
         )
-        super().__init__(
-            self._handle, name="peers", host=host, port=port, tls=context, limits=limits
-        )
+        super().__init__(self._handle, name="peers", host=host, port=port, tls=tls, limits=limits)
 
     def stop(self, drain_seconds: float = DRAIN_SECONDS) -> None:
         """Fail the requests that wait, and give running responses time to finish. Idempotent."""

@@ -7,12 +7,14 @@ object that chooses its sources. All attempts share one client and one directory
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.errors import ConfigurationError
 from gpustack_delivery.peers.client import PeerClient
-from gpustack_delivery.peers.closed_ports import ClosedPorts
+from gpustack_delivery.peers.closed_ports import ClosedPorts, PortProblems
 from gpustack_delivery.peers.directory import Directory
+from gpustack_delivery.peers.identity import Identity
 from gpustack_delivery.peers.options import PeerOptions
 from gpustack_delivery.peers.served_downloads import ServedDownloads
 from gpustack_delivery.peers.server import PeerServer, ServingSlots
@@ -29,9 +31,13 @@ class PeerSync:
         options: the flags, with a port other than 0.
         node_name: the name of this node.
         namespace: the operator namespace, in which the plugins run.
+        key_file: where the server's key and certificate are kept.
         trees: the published trees to serve.
         suspect: is called with the digest of a tree from which a peer has read wrong bytes.
-        changed: is called when `closed_ports` has a new result.
+        changed: is called when `port_problems` has a new result.
+
+    Attributes:
+        fingerprint: that of the server's certificate, for the node's status.
     """
 
     def __init__(
@@ -40,6 +46,7 @@ class PeerSync:
         *,
         node_name: str,
         namespace: str,
+        key_file: Path,
         trees: Trees,
         kube: Kube,
         clock: Clock,
@@ -48,9 +55,13 @@ class PeerSync:
     ) -> None:
         self._clock = clock
         self._address = f"{options.host}:{options.port}"
+        self._identity = Identity(key_file)
+        self.fingerprint = self._identity.fingerprint
         self._ports = ClosedPorts(clock, changed)
         self._client = PeerClient(options, self._ports.suspect)
-        self._directory = Directory(kube, self._client, clock, node_name, namespace)
+        self._directory = Directory(
+            kube, self._client, clock, node_name, namespace, self._ports.note_current
+        )
         self._downloads = ServedDownloads(clock)
         account = f"system:serviceaccount:{namespace}:{options.service_account}"
         if options.authentication == "none":
@@ -59,6 +70,7 @@ class PeerSync:
             authenticate = TokenAuthenticator(kube, clock, account).admits
         self._server = PeerServer(
             (options.host, options.port),
+            tls=self._identity.context,
             trees=trees,
             downloads=self._downloads,
             roster=self._directory.look_up_for_peer,
@@ -79,6 +91,7 @@ class PeerSync:
             ConfigurationError: the address is in use, or does not belong to this host.
         """
         self._client.credential()
+        self._identity.save()
         try:
             self._server.start()
         except OSError as error:
@@ -93,9 +106,9 @@ class PeerSync:
         self._ports.stop()
         self._client.close()
 
-    def closed_ports(self) -> tuple[str, ...]:
-        """Return the `host:port` of some peers that this node has needed and cannot connect to."""
-        return self._ports.addresses
+    def port_problems(self) -> PortProblems:
+        """Return some peers that this node has needed, and cannot reach or cannot verify."""
+        return self._ports.problems
 
     @contextmanager
     def join(self, digest: str, cancellation: Cancellation) -> Iterator[Steering]:

@@ -130,18 +130,13 @@ def test_two_resumed_downloads_usually_finish_long_before_the_new_ones(zones):
 
 
 @pytest.mark.parametrize("odd_nodes", [1, 12, 23])
-@pytest.mark.parametrize("oddity", ["an older plugin", "no zone"])
 @pytest.mark.parametrize("seed", TUNING_SEEDS)
-def test_nodes_that_use_no_zone_share_the_chain(odd_nodes, oddity, seed):
+def test_nodes_that_use_no_zone_share_the_chain(odd_nodes, seed):
     kind = CloudFleet(24, 65, zones=3)
     fleet, before = kind.build(seed), kind.build(seed)
-    for node in before.nodes:
-        node.knows_zones = False
+    before.zones.clear()
     for node in fleet.random.sample(fleet.nodes, odd_nodes):
-        if oddity == "no zone":
-            del fleet.zones[node.name]
-        else:
-            node.knows_zones = False
+        del fleet.zones[node.name]
     found, without_zones = outcome(fleet), outcome(before)
     assert found.slowest <= 1.1 * without_zones.slowest
     assert found.copies <= 1.05

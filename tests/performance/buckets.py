@@ -24,7 +24,9 @@ from tests.performance.testbed import ServedModel, Testbed, start_testbed
 
 _LINK_BITS_PER_SECOND: Final = 400_000_000
 _MODEL: Final = Scenario("4 files of 128 MiB from MinIO", 4, 128 << 20, tls=False)
-_SOURCE: Final = {"s3": {"endpoint": "lake", "bucket": "bench", "prefix": "model"}}
+_SOURCE: Final = {
+    "s3": {"endpoint": "lake", "bucket": "bench", "prefix": "model", "secretRef": {"name": "keys"}}
+}
 _CLIENTS: Final = {
     "s5cmd": ("s5cmd", "cp", "s3://bench/model/*"),
     "rclone": ("rclone", "copy", "-q", "--ignore-checksum", "lake:bench/model"),

@@ -119,7 +119,8 @@ class _ListedFleet:
         entries = [ready | {"digest": digest} for digest in _DIGESTS[:models]]
         entries.append({"digest": _DIGESTS[-1], "state": "Downloading", "sizeBytes": 1 << 30})
         names = [f"node-{number}" for number in range(_NODES)]
-        stores = [{"metadata": {"name": name}, "status": {"models": entries}} for name in names]
+        status = {"models": entries, "peerFingerprint": "0" * 64}
+        stores = [{"metadata": {"name": name}, "status": status} for name in names]
         self._items = {
             resource: [msgspec.json.encode(item) for item in items]
             for resource, items in ((PODS, map(_pod, names)), (NODE_MODEL_STORES, stores))

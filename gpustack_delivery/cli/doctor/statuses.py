@@ -45,6 +45,7 @@ from gpustack_delivery.decisions.node.reporting import (
     format_size,
     reported_closed_ports,
     reported_foreign_trees,
+    reported_unverified_ports,
 )
 from gpustack_delivery.decisions.prefetches.admission import remote_delivery_denials
 from gpustack_delivery.errors import ResolutionReason
@@ -86,6 +87,7 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[ProblemError | 
     problems += _ahead_of_the_api_server(objects)
     problems += _other_conditions(objects)
     problems += _closed_ports(objects)
+    problems += _unverified_peers(objects)
     problems += _being_deleted(objects, NODE_MODEL_STORES, now)
     problems += _failed_downloads(objects, now)
     problems += _overloaded_disks(objects)
@@ -161,6 +163,35 @@ def _closed_ports(objects: ClusterObjects) -> Iterator[ProblemError]:
             peers |= closed
     if nodes:
         yield closed_peer_port(named(nodes), peers, *objects.ask_node(nodes[0]))
+
+
+def _unverified_peers(objects: ClusterObjects) -> Iterator[ProblemError]:
+    """Yield the ready plugins that no peer uses, since their status does not identify them."""
+    stores = objects.stores
+    ready = {pod.peer_address: pod.node for pod in objects.plugins if pod.ready}
+    serving = {address: node for address, node in ready.items() if address and node in stores}
+    users = [one for one in stores.values() if one.spec.peer_sync_enabled is not False]
+    if len(serving) < 2 or not users:
+        return
+    statuses = {node: stores[node].status for node in sorted(serving.values())}
+    lacking = [
+        node for node, one in statuses.items() if one.conditions and not one.peer_fingerprint
+    ]
+    if lacking:
+        yield ProblemError(
+            f"no peer uses {named(lacking)}, whose status has no peerFingerprint, so models that "
+            "are there are downloaded again",
+            "apply this release's CRDs, and let the rollout of the plugins finish",
+        )
+    reported = {address for one in users for address in reported_unverified_ports(one.status)}
+    wrong = sorted({node for address, node in serving.items() if address in reported} - {*lacking})
+    if wrong:
+        yield ProblemError(
+            f"the peer port of {named(wrong)} shows another certificate than its status names, so "
+            "models that are there are downloaded again",
+            "check that a worker runs, without which no status is written, and that no proxy or "
+            "service mesh replaces the certificate on that port",
+        )
 
 
 def closed_peer_port(who: str, peers: Collection[PluginPod], *commands: Command) -> ProblemError:

@@ -6,7 +6,7 @@ which download it with their own credentials. The root reads those files from th
 chain carries them on as usual. The origin still sends each byte once.
 
 Only the root decides, and it remains responsible for every file. It takes a share back from a
-helper that is slower than itself, so no node has to wait for a late, slow, dead or older one. A
+helper that is slower than itself, so no node has to wait for a late, slow or dead one. A
 helper stays close to what the root has read, so little is lost if either of them fails.
 
 The root's reads take a part of each helper's uplink. If the origin alone fills a node's link, that

@@ -43,7 +43,7 @@ class Neighbour:
 
     Args:
         precedes: whether its place in the chain is before this node's (see `order`).
-        has_lower_rank: decides between two roots. Older plugins agree on it, but not on places.
+        has_lower_rank: decides between two roots. All nodes agree on it, but not on places.
         silent: whether its latest response is overdue, so that this is the report before it.
         held_bytes: how many bytes it has.
         has_new_bytes: whether it has bytes that this node lacks and can read now.

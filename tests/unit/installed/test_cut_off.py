@@ -406,3 +406,4 @@ def test_doctor_names_a_closed_peer_port(capsys: Capture) -> None:
         env.clock.advance(61)
         env.cluster.settle()
         assert named() == (False, False)
+        assert "node-a shows another certificate" in run_doctor(env.cluster, capsys)["nodes"]

@@ -11,7 +11,7 @@ from emulator.kubelet.pods import PodWorker
 from gpustack_delivery.peers.client import PeerClient
 from gpustack_delivery.peers.messages import ProgressRequest
 from gpustack_delivery.peers.options import OFF
-from tests.unit.origin import Origin
+from tests.unit.peers.harness import fake_peer
 
 
 def test_a_long_poll_to_a_peer_does_not_time_out_under_a_manual_clock():
@@ -24,11 +24,11 @@ def test_a_long_poll_to_a_peer_does_not_time_out_under_a_manual_clock():
         with closing(Embedded(cluster, values={"modelManager": {"port": 9000}})) as embedded:
             embedded.install()
             options = embedded._peer_sync(node, embedded._plugin_pod(node))
-            with closing(PeerClient(options)) as client, Origin(answer_late) as peer:
+            with closing(PeerClient(options)) as client, fake_peer(answer_late) as (_, url):
                 poll = ProgressRequest(wait_seconds=2)
                 digest = "sha256:" + "a" * 64
                 seconds = client.overdue_seconds
-                assert client.progress(peer.url, digest, poll, seconds).readable_bytes == 7
+                assert client.progress(url, digest, poll, seconds).readable_bytes == 7
 
 
 def test_the_peer_address_is_awaited_although_the_cluster_looks_idle(monkeypatch):

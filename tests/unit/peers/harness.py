@@ -1,9 +1,10 @@
 """Nodes with real servers, schedulers and stores, on one manual clock and a hub in memory."""
 
+import ssl
 import threading
 from collections import Counter
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,6 +19,8 @@ from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.errors import AttemptError
+from gpustack_delivery.httpd.certificates import self_signed, server_context
+from gpustack_delivery.net.pinning import fingerprint_of, pinned
 from gpustack_delivery.peers.client import PeerSource
 from gpustack_delivery.peers.options import PeerOptions
 from gpustack_delivery.peers.sync import PeerSync
@@ -29,9 +32,15 @@ from spec_tests.targets.loopback import free_port
 from tests.unit.download.harness import MemorySource, entry, pattern
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import FakeDisk
+from tests.unit.origin import Handler, Origin
 
 PIECE: Final = 16 << 10
 NAMESPACE: Final = "ns"
+NOBODYS: Final = "0" * 64
+"""The fingerprint of a certificate that no server has."""
+_FAKES_PAIR: Final = self_signed(["localhost"])
+FAKES: Final = fingerprint_of(ssl.PEM_cert_to_DER_cert(_FAKES_PAIR.certificate_pem))
+"""The fingerprint of every `fake_peer`."""
 FILES: Final = {"a.bin": pattern(40 * PIECE + 5, 1), "b/c.bin": pattern(9 * PIECE, 2), "d": b"d"}
 
 
@@ -58,11 +67,18 @@ def put_plugin(kube: EmulatedKube, node: str, port: int, address: str = "127.0.0
     kube.put(PODS, {"metadata": metadata, "spec": spec, "status": status})
 
 
-def put_status(kube: EmulatedKube, node: str, *models: Json, zone="", zone_aware=True) -> None:
-    """Write a node's NodeModelStore, with its zone label and these models in its status."""
+def put_status(kube: EmulatedKube, node: str, *models: Json, zone="", fingerprint=NOBODYS) -> None:
+    """Write a node's NodeModelStore, with its zone label, models and certificate."""
     metadata = {"name": node, "labels": {ZONE_LABEL: zone} if zone else {}}
-    status = {"models": list(models), "zoneAware": zone_aware}
+    status = {"models": list(models), "peerFingerprint": fingerprint}
     kube.put(NODE_MODEL_STORES, {"metadata": metadata, "status": status})
+
+
+@contextmanager
+def fake_peer(handler: Handler) -> Iterator[tuple[Origin, str]]:
+    """Yield a scripted HTTPS server, and its pinned URL."""
+    with Origin(handler, server_context(_FAKES_PAIR)) as origin:
+        yield origin, pinned(origin.url, FAKES)
 
 
 class Node:
@@ -71,6 +87,7 @@ class Node:
     Attributes:
         hub: the node's in-memory hub, or None if the model can come only from peers.
         reports: whether the node writes its NodeModelStore status.
+        fingerprint: the certificate that it names there.
         received: the number of bytes received from each kind of source, including discarded ones.
     """
 
@@ -94,6 +111,7 @@ class Node:
             options.in_simulated_time(),
             node_name=name,
             namespace=NAMESPACE,
+            key_file=cluster.folder / f"{name}-key.json",
             trees=self.trees,
             kube=cluster.kube,
             clock=clock,
@@ -103,12 +121,14 @@ class Node:
         self._thread: threading.Thread | None = None
         self._lock = threading.Lock()
         self.sync.start()
+        self.fingerprint = self.sync.fingerprint
         put_plugin(cluster.kube, name, self.port)
+        put_status(cluster.kube, name, fingerprint=self.fingerprint)
 
     @property
     def url(self) -> str:
-        """Return the URL of the node's peer server."""
-        return f"https://127.0.0.1:{self.port}"
+        """Return the pinned URL of the node's peer server."""
+        return pinned(f"https://127.0.0.1:{self.port}", self.sync.fingerprint)
 
     @property
     def from_hub(self) -> int:
@@ -151,7 +171,9 @@ class Node:
         if self.reports:
             manifest = self.manifest
             model = {"digest": manifest.digest, "state": state, "sizeBytes": manifest.size_bytes}
-            put_status(self._cluster.kube, self.name, model, zone=self.zone)
+            put_status(
+                self._cluster.kube, self.name, model, zone=self.zone, fingerprint=self.fingerprint
+            )
 
     def file(self, path: str) -> Path:
         """Return the path of a file in the node's published tree."""

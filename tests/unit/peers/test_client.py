@@ -11,7 +11,7 @@ from gpustack_delivery.errors import AttemptError
 from gpustack_delivery.peers.client import PeerClient
 from gpustack_delivery.peers.messages import ProgressRequest
 from gpustack_delivery.peers.options import PeerOptions
-from tests.unit.origin import Origin
+from tests.unit.peers.harness import fake_peer
 
 GOOD = {"path": "a", "size": 3, "digest": "sha256:" + "b" * 64}
 DIGEST = Manifest.of([ManifestEntry("a", 3, GOOD["digest"])]).digest  # type: ignore[arg-type]
@@ -44,18 +44,18 @@ def peers(tmp_path: Path) -> Iterator[PeerClient]:
 
 def test_a_valid_listing_is_accepted(peers: PeerClient) -> None:
     body = json.dumps({"entries": [GOOD]}).encode()
-    with Origin(lambda seen, wire: wire.respond(200, body)) as origin:
-        assert peers.listing(origin.url, DIGEST).digest == DIGEST
+    with fake_peer(lambda seen, wire: wire.respond(200, body)) as (_, url):
+        assert peers.listing(url, DIGEST).digest == DIGEST
 
 
 @pytest.mark.parametrize("answer", ANSWERS)
 def test_an_invalid_listing_is_a_peer_failure(peers: PeerClient, answer: bytes) -> None:
     """A peer's bad response must not fail the download, which can try the next source."""
     with (
-        Origin(lambda seen, wire: wire.respond(200, answer)) as origin,
-        pytest.raises(AttemptError),
+        fake_peer(lambda seen, wire: wire.respond(200, answer)) as (_, url),
+        pytest.raises(AttemptError, match=r"a listing that|cannot be read"),
     ):
-        peers.listing(origin.url, DIGEST)
+        peers.listing(url, DIGEST)
 
 
 @pytest.mark.parametrize(
@@ -63,8 +63,8 @@ def test_an_invalid_listing_is_a_peer_failure(peers: PeerClient, answer: bytes) 
     [NESTED, b"", b"[]", b'{"readable_bytes": "1", "urls": 1}', b'{"offsets":[1.5],"ready":7}'],
 )
 def test_malformed_progress_or_roster_is_a_peer_failure(peers: PeerClient, answer: bytes) -> None:
-    with Origin(lambda seen, wire: wire.respond(200, answer)) as origin:
-        with pytest.raises(AttemptError):
-            peers.progress(origin.url, DIGEST, ProgressRequest(), peers.progress_seconds)
-        with pytest.raises(AttemptError):
-            peers.roster(origin.url, DIGEST)
+    with fake_peer(lambda seen, wire: wire.respond(200, answer)) as (_, url):
+        with pytest.raises(AttemptError, match=r"a listing that|cannot be read"):
+            peers.progress(url, DIGEST, ProgressRequest(), peers.progress_seconds)
+        with pytest.raises(AttemptError, match=r"a listing that|cannot be read"):
+            peers.roster(url, DIGEST)

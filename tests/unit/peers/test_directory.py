@@ -14,7 +14,15 @@ from gpustack_delivery.peers.directory import SMALL_FLEET, Directory
 from gpustack_delivery.peers.messages import Roster
 from gpustack_delivery.peers.options import PeerOptions
 from spec_tests.targets.loopback import free_port
-from tests.unit.peers.harness import MANIFEST, NAMESPACE, Cluster, put_plugin, put_status
+from tests.unit.peers.harness import (
+    MANIFEST,
+    NAMESPACE,
+    NOBODYS,
+    Cluster,
+    fake_peer,
+    put_plugin,
+    put_status,
+)
 from tests.unit.silent import SilentServer
 
 DIGEST = MANIFEST.digest
@@ -27,12 +35,13 @@ def directory_of(cluster: Cluster, node: str = "own") -> Directory:
     return Directory(cluster.kube, client, cluster.clock, node, NAMESPACE)
 
 
-def fill(cluster: Cluster) -> None:
+def fill(cluster: Cluster, fingerprint: str = NOBODYS) -> None:
     """Add more than `SMALL_FLEET` nodes that report the tree as Ready and whose names sort last."""
     port = free_port()
     for number in range(SMALL_FLEET + 4):
         put_plugin(cluster.kube, f"z{number}", port)
-        put_status(cluster.kube, f"z{number}", READY)
+        put_status(cluster.kube, f"z{number}", READY, fingerprint=fingerprint)
+    put_status(cluster.kube, "own", fingerprint=fingerprint)
 
 
 def test_only_nodes_that_serve_and_can_be_read_are_listed(cluster: Cluster) -> None:
@@ -52,18 +61,37 @@ def test_only_nodes_that_serve_and_can_be_read_are_listed(cluster: Cluster) -> N
     roster = directory_of(cluster).look_up(DIGEST)
     assert roster.ready == ("ready",)
     assert roster.downloading == {"busy": 7}
-    assert roster.urls["ready"] == "https://[fd00::1]:9"
+    assert roster.urls["ready"] == f"https://{NOBODYS}@[fd00::1]:9"
 
 
-@pytest.mark.parametrize(("state", "has_zones"), [("Ready", True), ("Downloading", False)])
-def test_zones_are_ignored_while_an_older_plugin_downloads(cluster, state, has_zones):
-    for node in ("own", "older", "plain"):
+@pytest.mark.parametrize("fingerprint", ["", "0" * 32, "x" * 64, 7])
+def test_a_plugin_without_a_fingerprint_has_no_url(cluster, fingerprint):
+    for node in ("own", "unknown"):
         put_plugin(cluster.kube, node, 9)
-    put_status(cluster.kube, "own", READY | {"state": "Downloading"}, zone="a")
-    put_status(cluster.kube, "plain", READY | {"state": "Downloading"})
-    put_status(cluster.kube, "older", READY | {"state": state}, zone="b", zone_aware=False)
-    zones = directory_of(cluster).look_up(DIGEST).zones
-    assert zones == ({"own": "a", "older": "b"} if has_zones else {})
+    put_status(cluster.kube, "own", zone="a")
+    put_status(cluster.kube, "unknown", READY, zone="b", fingerprint=fingerprint)
+    roster = directory_of(cluster).look_up(DIGEST)
+    assert list(roster.urls) == ["own"]
+    assert roster.zones == {"own": "a", "unknown": "b"}
+
+
+def test_a_lister_without_a_fingerprint_is_passed_over(cluster):
+    """It would get this node's token. The next one names it for plugins that verify nothing."""
+    unknown, _ = cluster.enter_context(fake_peer(lambda _, wire: wire.respond(200, b"{}")))
+    put_plugin(cluster.kube, "a", unknown.port)
+    lister = cluster.node("b")
+    fill(cluster)
+    directory = directory_of(cluster)
+    assert "a" not in directory.look_up(DIGEST).urls
+    assert unknown.connections == 0
+    assert not directory.in_cooldown(f"https://127.0.0.1:{lister.port}/nodes")
+
+
+def test_no_node_lists_a_large_fleet_whose_crd_drops_the_fingerprint(cluster):
+    fill(cluster, fingerprint="")
+    assert directory_of(cluster, "z9").look_up(DIGEST) == Roster()
+    assert cluster.kube.count(f"list {NODE_MODEL_STORES.plural}") == 0
+    assert cluster.kube.count(f"get {NODE_MODEL_STORES.plural}") <= 3
 
 
 @pytest.mark.parametrize("nodes", [["own", "a"], "abcdefghijkl"], ids=["its own too", "most"])
@@ -94,7 +122,7 @@ def test_lookups_in_a_large_fleet_share_one_list_request(cluster: Cluster) -> No
 def test_a_node_queries_the_api_server_if_no_plugin_lists_for_it(cluster: Cluster) -> None:
     """A node finds its peers through the API server if no other plugin can supply the list.
 
-    In a large cluster a few plugins list peers for all nodes, but may be down or too old.
+    In a large cluster a few plugins list peers for all nodes, but may be down, or lack that route.
     """
     fill(cluster)
     assert len(directory_of(cluster).look_up(DIGEST).ready) == SMALL_FLEET + 4
@@ -108,6 +136,7 @@ def test_a_node_waits_for_a_slow_listing_plugin(cluster):
     """
     fill(cluster)
     put_plugin(cluster.kube, "a", cluster.enter_context(SilentServer()).port)
+    put_status(cluster.kube, "a")
     with pytest.raises(AttemptError, match="no other plugin lists"):
         directory_of(cluster).look_up(DIGEST)
     assert cluster.kube.count(f"list {NODE_MODEL_STORES.plural}") == 0
@@ -140,7 +169,7 @@ def test_a_cancelled_lookup_blames_no_lister(cluster: Cluster) -> None:
     with cancellation.aborts_requests(), pytest.raises(AttemptError) as caught:
         directory.look_up(DIGEST)
     assert caught.value.reason is FailureReason.CANCELED
-    assert not directory.in_cooldown(f"{lister.url}/nodes")
+    assert not directory.in_cooldown(f"https://127.0.0.1:{lister.port}/nodes")
     assert cluster.kube.count(f"list {NODE_MODEL_STORES.plural}") == 0
 
 
@@ -154,7 +183,7 @@ def test_a_roster_reveals_no_digest(cluster: Cluster) -> None:
     cluster.node("b")
     client = cluster.enter_context(closing(PeerClient(PeerOptions(authentication="none"))))
     roster = client.roster(node.url, "sha256:" + "0" * 64)
-    assert roster == Roster(roster.urls)
+    assert roster == Roster(roster.urls, fingerprints=roster.fingerprints)
 
 
 def test_only_the_failed_peer_is_skipped_for_a_minute(cluster: Cluster) -> None:

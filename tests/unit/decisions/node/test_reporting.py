@@ -194,6 +194,15 @@ def test_a_backoff_names_reason_meaning_and_next_attempt() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("stored", "seconds", "due"), [("", 10, False), ("", 270, True), ("other", 0, True)]
+)
+def test_a_dropped_fingerprint_is_written_rarely_and_a_wrong_one_at_once(stored, seconds, due):
+    status = content(facts(peer_fingerprint="own"), (), now=NOW)
+    before = replace(status, peer_fingerprint=stored)
+    assert should_write(before, status, seconds_since_write=seconds) is due
+
+
 def test_a_crd_that_drops_zone_aware_causes_no_writes():
     status = content(facts(), (), now=NOW)
     assert status.to_wire()["zoneAware"] is True
