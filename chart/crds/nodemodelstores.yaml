@@ -146,6 +146,14 @@ spec:
                   x-kubernetes-list-type: atomic
                   items:
                     type: string
+                kept:
+                  type: array
+                  description: >-
+                    Sorted digests of imported models that are not garbage-collected, because no source has them and a
+                    ModelGrant or an artifact names them. Unlike pinned ones, an administrator's command can remove them.
+                  x-kubernetes-list-type: atomic
+                  items:
+                    type: string
             status:
               type: object
               description: >-

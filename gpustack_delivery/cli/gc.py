@@ -93,8 +93,9 @@ def run(args: argparse.Namespace) -> int:
     if not args.dry_run:
         return _remove_partials(path, args.remove_partials, args.output)
     usage = disk.usage(path)
-    watermarks, pinned = _watermarks_and_pins(args, disk)
-    inputs = CollectionInputs(usage, watermarks, pinned, SystemClock().now())
+    watermarks, spec = _watermarks_and_spec(args, disk)
+    now = SystemClock().now()
+    inputs = CollectionInputs(usage, watermarks, set(spec.pinned), now, set(spec.kept))
     verdicts = plan(CacheRoot(path, disk), disk, KernelMounts().table(), inputs)
     if args.output == "text":
         _show_text(verdicts, inputs)
@@ -141,17 +142,17 @@ def _show_removals(verdicts: Sequence[Verdict], output: str) -> None:
         write_data({"items": _items(verdicts)}, output)
 
 
-def _watermarks_and_pins(args: argparse.Namespace, disk: Disk) -> tuple[Watermarks, frozenset[str]]:
-    """Return the node's watermarks, which --high and --low override, and its pinned digests."""
+def _watermarks_and_spec(args: argparse.Namespace, disk: Disk) -> tuple[Watermarks, NodeStoreSpec]:
+    """Return the node's watermarks, which --high and --low override, and its spec."""
     if args.high and args.low and not args.node_name:
-        return _checked(args.high, args.low), frozenset()
+        return _checked(args.high, args.low), NodeStoreSpec()
     if not args.node_name:
         raise ConfigurationError("name the Node with --node-name, or both --high and --low")
     spec = _node_spec(args)
     found = effective_watermarks(spec, disk, Path(args.kubelet_dir), Path(args.cache_root))
     high = args.high or found.high_percent
     low = args.low or found.low_percent
-    return _checked(high, low), frozenset(spec.pinned)
+    return _checked(high, low), spec
 
 
 def _node_spec(args: argparse.Namespace) -> NodeStoreSpec:

@@ -7,9 +7,9 @@ import argparse
 import os
 from typing import Final
 
+from gpustack_delivery.decisions.node.capacity import KUBELET_DIR
 from gpustack_delivery.terminal import absolute_path, non_empty
 
-_KUBELET_DIR: Final = "/var/lib/kubelet"
 _CACHE_ROOT: Final = "/var/lib/gpustack/models"
 _NAMESPACE: Final = "gpustack-system"
 _HELP: Final = "default: %(default)s"
@@ -22,7 +22,7 @@ def operator_namespace() -> str:
 
 def add_kubelet_dir(parser: argparse.ArgumentParser) -> None:
     """Declare --kubelet-dir."""
-    default = os.environ.get("MODEL_MANAGER_KUBELET_DIR") or _KUBELET_DIR
+    default = os.environ.get("MODEL_MANAGER_KUBELET_DIR") or str(KUBELET_DIR)
     parser.add_argument(
         "--kubelet-dir", type=absolute_path, default=default, metavar="DIR", help=_HELP
     )

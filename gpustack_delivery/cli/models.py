@@ -133,6 +133,11 @@ def _write_tables(
         _note(f"{message}.")
     if any(map(_is_unused, all_copies(models))):
         _note(_HOW_TO_REMOVE)
+    kept = {one.node for one in all_copies(models) if one.kept}
+    if kept:
+        size = format_size(sum(one.entry.size_bytes for one in all_copies(models) if one.kept))
+        where = abbreviate(sorted(kept))
+        _note(f"{size} on {where} are kept from collection, because no source has them.")
 
 
 def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
@@ -154,8 +159,10 @@ def _out_of_service(kube: Kube, stores: Iterable[NodeModelStore]) -> set[str]:
 
 
 def _is_unused(copy: NodeCopy) -> bool:
-    """Return whether a node holds a whole model that is neither mounted nor pinned."""
-    return copy.state == ModelState.READY and not (copy.pinned or copy.entry.referenced)
+    """Return whether a node holds a whole model that is neither mounted, pinned nor kept."""
+    return copy.state == ModelState.READY and not (
+        copy.pinned or copy.kept or copy.entry.referenced
+    )
 
 
 def _artifacts(kube: Kube, namespace: str) -> list[ModelArtifact]:
@@ -355,7 +362,9 @@ class _Tables:
 def _pinned(copy: NodeCopy | None) -> str:
     if copy is None:
         return _HIDDEN
-    return "yes" if copy.pinned else _NONE
+    if copy.pinned:
+        return "yes"
+    return "kept" if copy.kept else _NONE
 
 
 def _last_use(copy: NodeCopy | None, now: float) -> str:
@@ -398,7 +407,7 @@ def _identity_data(model: ListedModel) -> Json:
 def _copy_data(copy: NodeCopy) -> Json:
     entry = copy.entry.to_wire() | {"state": copy.state}
     texts = {key: str(entry[key]) for key in ("state", "source") if key in entry}
-    return {"pinned": copy.pinned} | entry | texts
+    return {"pinned": copy.pinned, "kept": copy.kept} | entry | texts
 
 
 def _pods_data(pods: Sequence[PodUse] | None) -> list[Json] | None:
@@ -445,7 +454,7 @@ def _nodes_data(
     }
     for row in by_node(models):
         first = row.named_by[0]
-        data = _identity_data(first) | {"state": row.state, "pinned": None}
+        data = _identity_data(first) | {"state": row.state, "pinned": None, "kept": None}
         if row.copy:
             data |= _copy_data(row.copy)
         data["artifacts"] = [_name_data(model) for model in row.named_by if model.artifact]

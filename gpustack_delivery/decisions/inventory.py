@@ -44,12 +44,16 @@ class PodUse:
 
 @dataclass(frozen=True, slots=True)
 class NodeCopy:
-    """A model on one node, in any state. It is `stale` if the node is out of service."""
+    """A model on one node, in any state. It is `stale` if the node is out of service.
+
+    It is `kept` if it is spared from collection because no source has the model.
+    """
 
     node: str
     entry: ModelEntry
     pinned: bool
     stale: bool = False
+    kept: bool = False
 
     @property
     def state(self) -> str:
@@ -231,7 +235,8 @@ def _copies_by_digest(
         pins = set(store.spec.pinned)
         for entry in store.status.models:
             pinned = entry.digest in pins
-            copies[entry.digest].append(NodeCopy(node, entry, pinned, node in out_of_service))
+            kept = entry.digest in store.spec.kept
+            copies[entry.digest].append(NodeCopy(node, entry, pinned, node in out_of_service, kept))
     return {digest: Copies(found) for digest, found in copies.items()}
 
 

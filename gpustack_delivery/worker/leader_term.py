@@ -19,8 +19,9 @@ from gpustack_delivery.worker.controllers.bindings import Bindings
 from gpustack_delivery.worker.controllers.ca_bundles import CaBundleWriter
 from gpustack_delivery.worker.controllers.consumers import Consumers
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
-from gpustack_delivery.worker.controllers.entitlements import Entitlements
-from gpustack_delivery.worker.controllers.grants import Grants
+from gpustack_delivery.worker.controllers.imports.entitlements import Entitlements
+from gpustack_delivery.worker.controllers.imports.grants import Grants
+from gpustack_delivery.worker.controllers.imports.kept import KeptCopies
 from gpustack_delivery.worker.controllers.node_stores import NodeStores
 from gpustack_delivery.worker.controllers.pods_without_plugin import PodsWithoutPlugin
 from gpustack_delivery.worker.controllers.prefetches import Prefetches
@@ -100,6 +101,7 @@ class LeaderTerm:
             Artifacts(context, digest_index, nodes, sources),
             Entitlements(context),
             Grants(context),
+            KeptCopies(context, digest_index, nodes),
             Stores(context),
             shares,
             Bindings(context, digest_index, shares),

@@ -92,7 +92,21 @@ def check_nodes(objects: ClusterObjects, now: float) -> Iterator[ProblemError | 
     problems += _failed_downloads(objects, now)
     problems += _overloaded_disks(objects)
     problems += _foreign_trees(objects)
-    yield from problems or [f"{len(objects.stores)} ready"]
+    yield from problems or [f"{len(objects.stores)} ready{_kept_note(objects)}"]
+
+
+def _kept_note(objects: ClusterObjects) -> str:
+    """Say which nodes hold models that would be lost with them, and how much room those take."""
+    kept = [
+        (name, entry.size_bytes)
+        for name, store in objects.stores.items()
+        for entry in store.status.models
+        if entry.digest in store.spec.kept
+    ]
+    if not kept:
+        return ""
+    size = format_size(sum(size_bytes for _, size_bytes in kept))
+    return f"; {size} of models that no source has are kept on {named(sorted(dict(kept)))}"
 
 
 def _unready(objects: ClusterObjects, health: NodeHealth, names: list[str]) -> ProblemError:

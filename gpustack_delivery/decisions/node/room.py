@@ -132,8 +132,8 @@ def _waits(holders: Holders, short_bytes: int) -> Iterator[str]:
         )
     if holders.pinned_bytes:
         yield (
-            f"{format_size(holders.pinned_bytes)} of pinned models, which are kept until ten "
-            "minutes after their ModelPrefetch releases them"
+            f"{format_size(holders.pinned_bytes)} of pinned models and only copies of imports, "
+            "which are kept until ten minutes after they are released"
         )
     if holders.downloads:
         yield f"the end of running downloads or imports, of which there are {holders.downloads}"

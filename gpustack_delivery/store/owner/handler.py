@@ -3,6 +3,9 @@
 from collections.abc import Callable, Container, Set
 from dataclasses import dataclass, replace
 
+from gpustack_delivery.decisions.node.capacity import KUBELET_DIR, fits
+from gpustack_delivery.decisions.node.reporting import format_size
+from gpustack_delivery.decisions.node.room import Room
 from gpustack_delivery.errors import HostError, NotReadyError, as_host_error
 from gpustack_delivery.host.paths import exists
 from gpustack_delivery.ports import Mounts
@@ -14,7 +17,13 @@ from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.owner import requests
 from gpustack_delivery.store.owner.requests import Reply, Request
 from gpustack_delivery.store.partials import partial_bytes
-from gpustack_delivery.store.planning import PARTIAL, Verdict, plan_removal, referenced_digests
+from gpustack_delivery.store.planning import (
+    PARTIAL,
+    Verdict,
+    limit_without_spec,
+    plan_removal,
+    referenced_digests,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,12 +33,15 @@ class Handler:
     Args:
         pins: returns the node's pinned digests, or None while they are unknown.
         changed: is called when the node's status may be out of date. It must not block.
+        reserve: reserves room for an import under the node's watermarks, or raises `HostError`.
+            It returns False if no plugin knows them.
     """
 
     cache: NodeCache
     mounts: Mounts
     pins: Callable[[], Container[str] | None]
     changed: Callable[[], None] = lambda: None
+    reserve: Callable[[str, Room], bool] = lambda _digest, _room: False
 
     def handle(self, request: Request) -> Reply:
         """Carry out a request.
@@ -65,8 +77,9 @@ class Handler:
                 return Reply(mountable=self._confirm(digest))
             case requests.Confirm(digest):
                 return Reply(mountable=self._confirm(digest))
-            case requests.MakeRoom():
-                self._empty_trash(for_space=True)
+            case requests.MakeRoom(digest, room):
+                if not self.reserve(digest, room):
+                    self._make_room(room)
             case requests.RestorePermissions(digest):
                 self._restore_permissions(digest)
             case requests.ReportDamage(digest, copy, damage, wrong_files, discard):
@@ -78,6 +91,20 @@ class Handler:
             case requests.RemovePartial(digest):
                 return Reply(verdicts=(self._remove_partial(digest),))
         return Reply()
+
+    def _make_room(self, room: Room) -> None:
+        """Without the node's watermarks, keep an import below kubelet's default thresholds."""
+        path, disk = self.cache.root.path, self.cache.workers.disk
+        limit = limit_without_spec(disk, KUBELET_DIR, path)
+
+        def has_room() -> bool:
+            return fits(disk.usage(path), room.missing_bytes, limit)
+
+        if not has_room():
+            self._empty_trash(for_space=True)
+        if not has_room():
+            size = format_size(room.missing_bytes)
+            raise HostError(f"{size} more do not fit under {limit} percent of the filesystem")
 
     def _publish(self, digest: str, replaces: CopyId | None) -> None:
         cache = self.cache

@@ -9,6 +9,7 @@ from typing import Annotated, NoReturn
 
 import msgspec
 
+from gpustack_delivery.decisions.node.room import Room
 from gpustack_delivery.store.markers import CopyId
 from gpustack_delivery.store.planning import Verdict
 
@@ -30,7 +31,7 @@ class StopDownload(_Request, frozen=True):
 
 
 class Publish(_Request, frozen=True):
-    """A request to publish a finished import. The reply says if every namespace can mount it.
+    """A request to publish a finished import. The reply says if it can be mounted.
 
     A tree that is already published and passes its check stays, unless it is the copy `replaces`.
     """
@@ -40,13 +41,16 @@ class Publish(_Request, frozen=True):
 
 
 class Confirm(_Request, frozen=True):
-    """A request to check that every namespace can mount a tree, and if so to mark it as used."""
+    """A request to check that a tree can be mounted, and if so to mark it as used."""
 
     digest: Digest
 
 
 class MakeRoom(_Request, frozen=True):
-    """Delete the damaged trees that no Pod mounts."""
+    """Reserve what a running import has yet to write, as for a download. It fails without room."""
+
+    digest: Digest
+    room: Room
 
 
 class RestorePermissions(_Request, frozen=True):

@@ -19,7 +19,7 @@ from gpustack_delivery.store.owner.client import OwnerClient
 from gpustack_delivery.store.owner.handler import Handler
 from gpustack_delivery.store.owner.requests import (
     Confirm,
-    MakeRoom,
+    Ping,
     Publish,
     RemoveTree,
     ReportDamage,
@@ -197,7 +197,7 @@ def test_the_plugin_serves_on_after_an_internal_error(node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(Handler, "handle", Mock(side_effect=KeyError("secret")))
         with pytest.raises(HostError, match=r"^the plugin had an internal error: see its log$"):
-            owner.ask(MakeRoom())
+            owner.ask(Ping())
     assert owner.ask(Confirm(digest)).mountable
 
 
@@ -257,7 +257,7 @@ def test_another_user_gets_no_answer(node, monkeypatch):
             connection.connect(address)
         finally:
             os.seteuid(0)
-        connection.sendall(b'{"type": "MakeRoom"}\n')
+        connection.sendall(b'{"type": "Ping"}\n')
         with requests._accept() as accepted:
             requests._serve(accepted)
         with pytest.raises(ConnectionResetError):

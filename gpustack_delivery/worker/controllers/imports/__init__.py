@@ -1,0 +1,1 @@
+"""The controllers for models that no source confirms: who may have them, and which copies stay."""

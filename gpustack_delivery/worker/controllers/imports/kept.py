@@ -1,0 +1,102 @@
+"""Writes each node's `spec.kept`: the imported models that its collection must not remove.
+
+A model is kept while no source has it, and a ModelGrant or an artifact names it. Only the worker
+sees all nodes, so only it can let a peer's copy take over when the importing node is gone.
+"""
+
+from collections.abc import Callable, Iterator
+
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.api_types.grant import ModelGrant
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
+from gpustack_delivery.api_types.resources import NODE_MODEL_STORES
+from gpustack_delivery.decisions.only_copies import Holder, has_source, keepers
+from gpustack_delivery.kube.informer import Key, Listener
+from gpustack_delivery.kube.key_index import KeyIndex
+from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
+from gpustack_delivery.worker.controllers.digest_index import DigestIndex
+from gpustack_delivery.worker.node_health import NodeJudge
+
+
+class KeptCopies(Reconciler):
+    """The controller of `spec.kept`; the name in a key is a digest."""
+
+    def __init__(self, context: ControllerContext, index: DigestIndex, nodes: NodeJudge) -> None:
+        super().__init__(context, "kept-copies", threads=1)
+        self._index = index
+        self._nodes = nodes
+        self._artifacts = KeyIndex(_named)
+        self._grants = KeyIndex[ModelGrant, str](lambda _, grant: [grant.spec.manifest_digest])
+        self._keeping = KeyIndex[NodeModelStore, str](lambda _, store: store.spec.kept)
+        self._importing = KeyIndex(_imported)
+        informers = context.informers
+        informers.artifacts.subscribe(self._artifact_changed)
+        informers.grants.subscribe(self._updating(self._grants.changed))
+        informers.node_stores.subscribe(self._updating(self._keeping.changed))
+        informers.node_stores.subscribe(self._updating(self._importing.changed))
+        index.subscribe(lambda digest, _old, _new: self._review(digest))
+        nodes.subscribe(self._node_changed)
+
+    def _updating[T](self, update: Callable[[Key, T | None, T | None], set[str]]) -> Listener[T]:
+        """Return a listener that updates an index, and enqueues the digests that have changed."""
+        return lambda *event: self._controller.enqueue_all(("", one) for one in update(*event))
+
+    def _artifact_changed(
+        self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
+    ) -> None:
+        self._artifacts.changed(key, old, new)
+        for artifact in filter(None, (old, new)):
+            self._review(*_named(key, artifact))
+
+    def _node_changed(self, node: str) -> None:
+        if store := self._informers.node_stores.get(node):
+            self._review(*(entry.digest for entry in store.status.models))
+
+    def _review(self, *digests: str) -> None:
+        self._controller.enqueue_all(("", one) for one in digests if self._is_import(one))
+
+    def _is_import(self, digest: str) -> bool:
+        """Return whether a digest was imported. The node that imported it may be gone."""
+        return any(index.keys(digest) for index in (self._importing, self._keeping, self._grants))
+
+    def _reconcile(self, key: Key) -> None:
+        _, digest = key
+        current = {node for _, node in self._keeping.keys(digest)}
+        wanted = keepers(self._holders(digest), current) if self._is_needed(digest) else set()
+        for node in (*(wanted - current), *(current - wanted)):  # never without a keeper
+            store = self._informers.node_stores.get(node)
+            if store is None:
+                continue
+            kept = set(store.spec.kept) - {digest} | ({digest} if node in wanted else set())
+            patch = {
+                # A stale cache must not drop another digest from the list.
+                "metadata": {"resourceVersion": store.metadata.resource_version},
+                "spec": {"kept": sorted(kept) or None},
+            }
+            self._kube.merge_patch(NODE_MODEL_STORES, node, patch)
+
+    def _is_needed(self, digest: str) -> bool:
+        get = self._informers.artifacts.get
+        naming = list(filter(None, (get(name, at) for at, name in self._artifacts.keys(digest))))
+        is_named = bool(naming or self._grants.keys(digest))
+        return is_named and self._is_import(digest) and not has_source(naming)
+
+    def _holders(self, digest: str) -> dict[str, Holder]:
+        return {
+            node: Holder(_is_imported(entry), self._nodes.health(node).available)
+            for node, entry in self._index.entries(digest).items()
+            if entry.state is ModelState.READY
+        }
+
+
+def _named(_key: Key, artifact: ModelArtifact) -> Iterator[str]:
+    if digest := artifact.status.digest or artifact.spec.expected_digest:
+        yield digest
+
+
+def _imported(_key: Key, store: NodeModelStore) -> Iterator[str]:
+    return (entry.digest for entry in store.status.models if _is_imported(entry))
+
+
+def _is_imported(entry: ModelEntry) -> bool:
+    return entry.state is ModelState.READY and entry.source is None
