@@ -13,10 +13,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.conditions import find
 from gpustack_delivery.api_types.node_store import ModelEntry, ModelState
 from gpustack_delivery.api_types.prefetch import DEGRADED, ModelPrefetch, PrefetchSpec
 from gpustack_delivery.api_types.stores import BindingSpec
+from gpustack_delivery.decisions.entitlement import is_entitled, predates_grants
 
 OVER_BUDGET: Final = "OverBudget"
 OUTSIDE_STORES: Final = "OutsideStores"
@@ -30,7 +32,7 @@ class Request:
 
     Attributes:
         binding: None if it is missing.
-        digest: None until the artifact has one.
+        digest: the `entitled_digest` of its artifact.
         size_bytes: 0 while it is unknown. No node has the model then, so none can copy it.
         targets: the nodes that the placement selects within the binding's stores.
         outside: the other nodes that it selects.
@@ -88,6 +90,16 @@ class Share:
     def is_for(self, prefetch: ModelPrefetch, digest: str | None) -> bool:
         """Return whether the share was computed for this version of a prefetch and its model."""
         return (self.uid, self.spec, self.digest) == (prefetch.metadata.uid, prefetch.spec, digest)
+
+
+def entitled_digest(artifact: ModelArtifact | None) -> str | None:
+    """Return the digest that may be prefetched for an artifact, or None.
+
+    One that an upgrade has yet to judge keeps its digest, since it may pin an import's only copy.
+    """
+    if artifact and (is_entitled(artifact.status) or predates_grants(artifact.status)):
+        return artifact.status.digest
+    return None
 
 
 def allot(requests: Sequence[Request], last: Mapping[str, Share]) -> dict[str, Share]:

@@ -12,6 +12,7 @@ from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.node_store import ModelEntry
 from gpustack_delivery.api_types.prefetch import ModelPrefetch
 from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
+from gpustack_delivery.decisions.entitlement import is_withheld
 from gpustack_delivery.decisions.prefetches import allotment, retention
 from gpustack_delivery.decisions.prefetches.allotment import NodeNames, Share
 from gpustack_delivery.kube.informer import Key
@@ -92,7 +93,7 @@ class Shares(Reconciler):
     def _artifact_changed(
         self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
     ) -> None:
-        if not (old and new and old.status.resolved == new.status.resolved):
+        if not (old and new and _artifact_inputs(old) == _artifact_inputs(new)):
             self._enqueue(key)
 
     def _binding_changed(
@@ -163,10 +164,11 @@ class Shares(Reconciler):
         namespace = prefetch.metadata.namespace
         found = informers.bindings.get(prefetch.spec.binding_name, namespace)
         binding = found.spec if found and not found.metadata.terminating else None
-        selected = frozenset(self._targets.of(prefetch))
-        targets = selected & nodes_of(binding.store_names) if binding else selected
         artifact = informers.artifacts.get(prefetch.spec.artifact_name, namespace)
-        digest = artifact.status.digest if artifact else None
+        withheld = artifact is not None and is_withheld(artifact.status)
+        selected = frozenset(() if withheld else self._targets.of(prefetch))
+        targets = selected & nodes_of(binding.store_names) if binding else selected
+        digest = allotment.entitled_digest(artifact)
         if not (artifact and artifact.status.resolved and digest):
             return allotment.Request(prefetch, binding, None, 0, targets, selected - targets)
         entries = self._digest_index.entries(digest)
@@ -209,6 +211,11 @@ class Shares(Reconciler):
 def _prefetch_inputs(prefetch: ModelPrefetch) -> tuple[object, ...]:
     metadata = prefetch.metadata
     return metadata.uid, metadata.terminating, prefetch.spec, retention.recorded_lapses(prefetch)
+
+
+def _artifact_inputs(artifact: ModelArtifact) -> tuple[object, ...]:
+    status = artifact.status
+    return status.resolved, allotment.entitled_digest(artifact), is_withheld(status)
 
 
 def _entry_inputs(entry: ModelEntry) -> tuple[object, ...]:

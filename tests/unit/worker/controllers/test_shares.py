@@ -19,6 +19,7 @@ from tests.unit.worker.controllers.prefetch_harness import (
     add_prefetch,
     add_report,
     cluster,
+    model_entry,
     pinned,
     pods,
     reason,
@@ -148,3 +149,40 @@ def test_a_revoked_artifact_keeps_its_pins() -> None:
     with running(kube) as run:
         run.advance(5)
         assert (pods(kube), pinning(kube)) == ([], ["b", "c"])
+
+
+def fall_back(kube: EmulatedKube, withheld: str, why: str) -> None:
+    """Make the artifact one that has only its expected digest, with this Withheld condition."""
+    (artifact,) = kube.all(MODEL_ARTIFACTS)
+    artifact["status"]["resolved"] |= {"digestSource": "Expected", "sizeBytes": 0}
+    artifact["status"]["conditions"][1:] = [{"type": "Withheld", "status": withheld, "reason": why}]
+    kube.put(MODEL_ARTIFACTS, artifact)
+
+
+def test_an_expected_digest_is_prefetched_only_while_it_is_entitled() -> None:
+    kube = full_binding()
+    add_report(kube, "b", model_entry("Failed", reason="DigestMismatch"))
+    fall_back(kube, "Unknown", "Pending")
+    with running(kube) as run:
+        for withheld, why, nodes in (
+            ("Unknown", "Pending", []),
+            ("Unknown", "Upgrading", ["b", "c"]),
+            ("True", "NotEntitled", []),
+            ("False", "Granted", ["b", "c"]),
+            ("True", "NotEntitled", []),
+        ):
+            fall_back(kube, withheld, why)
+            run.advance(5)
+            assert pods(kube) == pinning(kube) == nodes
+            told = "b: DigestMismatch" in str(status(kube, MODEL_PREFETCHES, "warm"))
+            assert told is bool(nodes)
+        assert reason(kube, MODEL_PREFETCHES, "warm", "Degraded") == "NotEntitled"
+
+
+def test_an_expected_digest_is_charged_with_the_size_that_nodes_report() -> None:
+    kube = full_binding()
+    fall_back(kube, "False", "Granted")
+    with running(kube) as run:
+        add_report(kube, "c", model_entry(sizeBytes=2 * SIZE))
+        run.advance(5)
+        assert (pods(kube), pinning(kube)) == (["c"], ["c"])
