@@ -343,7 +343,9 @@ spec:
                   properties:
                     connection:
                       type: string
-                      description: Short hashes of the endpoint, the proxy, its exceptions and the CA bundle.
+                      description: >-
+                        Short hashes of the endpoint, the proxy, its exceptions and the CA bundle, and `proof=weights`
+                        once a model hub has sent the weights.
                     secretVersion:
                       type: string
                       description: The resourceVersion of the Secret in `secretRef`.

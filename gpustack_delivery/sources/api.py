@@ -93,6 +93,7 @@ def call(
     follow: bool = True,
     headers: Mapping[str, str] | None = None,
     limit_bytes: int = BODY_LIMIT_BYTES,
+    patient: bool = False,
 ) -> HttpResponse:
     """Make one request of a source's API.
 
@@ -102,7 +103,13 @@ def call(
     """
     with _as_source_errors(url):
         response = http.call(
-            method, url, token=token, follow=follow, headers=headers, limit_bytes=limit_bytes
+            method,
+            url,
+            token=token,
+            follow=follow,
+            headers=headers,
+            limit_bytes=limit_bytes,
+            patient=patient,
         )
         if response.status < 400:
             return response
@@ -223,7 +230,11 @@ def head_file(http: Http, url: str, token: Credential) -> HttpResponse:
 
 
 def _first_byte(http: Http, url: str, token: Credential) -> HttpResponse:
-    response = call(http, "GET", url, token, follow=False, headers=_FIRST_BYTE, limit_bytes=0)
+    """GET a file without reading it, and wait for a mirror that first fetches all of it."""
+    get = partial(call, http, "GET", url, token, follow=False, limit_bytes=0, patient=True)
+    response = get(headers=_FIRST_BYTE)
+    if response.status in {400, 501}:  # the server may not know ranges
+        response = get(headers=_PLAIN)
     if response.status in {206, 416}:  # 416 is an empty file; the hub checks access first
         return replace(response, status=200)
     return response
@@ -294,8 +305,8 @@ def check_access(
     refusal: Callable[[HttpResponse], SourceError],
     *,
     head_first: bool,
-) -> None:
-    """Check that a hub sends a file to this credential, or redirects to its download URL.
+) -> HttpResponse:
+    """Return the response by which a hub sends a file, or redirects to its download URL.
 
     A mirror may answer a HEAD from its cache, so a 200 counts only for a GET. A redirect that just
     passes the request on, to a repository's new name or to a mirror's upstream, is followed.
@@ -323,6 +334,7 @@ def check_access(
             break
     if 200 < response.status < 300:
         raise no_proof(response, f"HTTP {response.status}")
+    return response
 
 
 def _follows(chain: RedirectChain, response: HttpResponse) -> bool:

@@ -68,7 +68,7 @@ class SourceQuery:
     def run(self, client: SourceClient, action: ResolutionAction) -> Outcome:
         """Resolve or revalidate the artifact at its source.
 
-        Revalidating at a model hub normally takes one probe, a HEAD request for a file at the
+        Revalidating at a model hub normally takes one probe, a request for the weights at the
         resolved commit. A bucket or a registry is listed again.
 
         Rule: AR-ANC-03.
@@ -115,7 +115,6 @@ class SourceQuery:
             return None
         if not isinstance(anew, ResolvedRevision) or anew.revision == old:
             return None
-        client.probe(self.source.repository, anew.revision, self.token, self.artifact.spec.patterns)
         return anew
 
     def _list_bucket_again(self, client: SourceClient, commit: str) -> Outcome:
@@ -210,9 +209,6 @@ class SourceQuery:
             if known:
                 interval = self.interval_seconds if record.overwritten else 0.0
                 files = files_to_prove(files, status, self.now, interval)
-        elif known and self.token is None and status.is_resolved:
-            # A model hub has served these files anonymously, so they are public.
-            return
         client.prove(self.source.repository, commit, files, self.token)
 
 

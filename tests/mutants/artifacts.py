@@ -53,14 +53,12 @@ def misses_a_secret_that_changed_while_down(
 
 @breaks("AR-REV-03")
 def revokes_in_an_outage(patch: Patch) -> None:
-    patch.setattr(resolution, "_REVOKING", frozenset(ResolutionReason))
+    patch.setattr(resolution, "REVOKING", frozenset(ResolutionReason))
 
 
 @breaks("AR-REV-04")
 def delays_revocation_for_a_missing_secret(patch: Patch) -> None:
-    patch.setattr(
-        resolution, "_REVOKING", resolution._REVOKING | {ResolutionReason.SECRET_NOT_FOUND}
-    )
+    patch.setattr(resolution, "REVOKING", resolution.REVOKING | {ResolutionReason.SECRET_NOT_FOUND})
     outside = resolution._local_failure
 
     def refused(spec: Any, status: Any, refusal: Any, now: float) -> Any:

@@ -6,6 +6,9 @@ last worked, so a new leader sees a change too, such as one that came with `helm
 A change leads to a connection check: the requests of a revalidation, without its consequences. A
 failed check only sets Degraded. The artifact's revalidations keep their times, and they alone
 revoke it, so that the administrator has until the next one to undo the change.
+
+The fingerprint also says whether a model hub was asked for the weights, which releases up to 0.6.0
+did not do. An artifact without that mark is checked at the same pace, but a refusal counts at once.
 """
 
 import hashlib
@@ -30,6 +33,8 @@ from gpustack_delivery.decisions.artifacts.retry_delays import (
 # The Degraded reasons after a failed connection check. Only the first leads to a revocation.
 REFUSED_AFTER_CHANGE: Final = "RefusedAfterChange"
 FAILS_AFTER_CHANGE: Final = "FailsAfterChange"
+
+WEIGHTS_PROVED: Final = "proof=weights"
 
 _PROXY_VARIABLES: Final = frozenset({"http_proxy", "https_proxy", "no_proxy"})
 _AT_ONCE: Final = 10
@@ -80,6 +85,11 @@ def describe(old: str | None, new: str | None, kind: SourceKind) -> str | None:
         return None
     changed = {part.partition("=")[0] for part in set(old.split()) ^ set(new.split())}
     return " and ".join(words for part, words in names.items() if part in changed) or None
+
+
+def lacks_proof(connection: str | None, kind: SourceKind) -> bool:
+    """Return whether a model hub has never been asked for an artifact's weights."""
+    return kind.is_model_hub and WEIGHTS_PROVED not in (connection or "").split()
 
 
 def after(change: str | None, failure: StepFailure) -> StepFailure:

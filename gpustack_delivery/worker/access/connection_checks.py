@@ -17,7 +17,7 @@ from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.artifacts import connection_changes as changes
 from gpustack_delivery.decisions.artifacts.outcomes import StepFailure, without_foreign_refusal
-from gpustack_delivery.decisions.artifacts.resolution import source_step
+from gpustack_delivery.decisions.artifacts.resolution import REVOKING, source_step
 from gpustack_delivery.decisions.artifacts.retry_delays import UNAVAILABLE_SECONDS
 from gpustack_delivery.decisions.settings import (
     REVALIDATE_INTERVAL,
@@ -45,11 +45,15 @@ _ALWAYS_LIMITED: Final = StepFailure(
 
 @dataclass(frozen=True, slots=True)
 class ConnectionCheckResult:
-    """An artifact's status after a check, or while it waits for one, and when to look again."""
+    """An artifact's status after a check, or while it waits for one, and when to look again.
+
+    `refusal` is one that has to be concluded like that of a revalidation.
+    """
 
     status: ArtifactStatus
     requeue_seconds: float | None = None
     passed: bool = False
+    refusal: StepFailure | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,9 +99,13 @@ class ConnectionChecks:
         self._round = _Round(self._clock.monotonic(), artifacts)
 
     def advance(
-        self, artifact: ModelArtifact, source: RemoteSource, change: str
+        self, artifact: ModelArtifact, source: RemoteSource, change: str | None
     ) -> ConnectionCheckResult:
-        """Try an artifact's connection if its turn has come; `change` names what has changed."""
+        """Try an artifact's connection if its turn has come; `change` names what has changed.
+
+        Without a change, the artifact only lacks the proof of its weights. There is nothing that an
+        administrator could undo then, and nothing to report of an outage before the revalidation.
+        """
         this_round = self._round
         status = artifact.status
         secret = (artifact.metadata.namespace, source.secret_name) if source.secret_name else ()
@@ -123,6 +131,10 @@ class ConnectionChecks:
                 answer = _Answer(_ALWAYS_LIMITED, now + wait)
         if answer.failure is None:
             return ConnectionCheckResult(status, passed=True)
+        wait = max(answer.valid_until - self._clock.monotonic(), 0.0)
+        if change is None:
+            refusal = answer.failure if answer.failure.reason in REVOKING else None
+            return ConnectionCheckResult(status, wait, refusal=refusal)
         values = self._context.settings.values()
         status = changes.with_failed_check(
             artifact,
@@ -131,7 +143,7 @@ class ConnectionChecks:
             REVALIDATE_INTERVAL.value(values),
             keeps=keeps_refused(values),
         )
-        return ConnectionCheckResult(status, max(answer.valid_until - self._clock.monotonic(), 0.0))
+        return ConnectionCheckResult(status, wait)
 
     def _ask(
         self, this_round: _Round, artifact: ModelArtifact, source: RemoteSource, login: Hashable

@@ -6,7 +6,11 @@ from typing import Final
 from gpustack_delivery.api_types.node_store import SourceAccess, ca_bundle_of
 from gpustack_delivery.api_types.resources import CONFIG_MAPS
 from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
-from gpustack_delivery.decisions.artifacts.connection_changes import fingerprint, proxy_variables
+from gpustack_delivery.decisions.artifacts.connection_changes import (
+    WEIGHTS_PROVED,
+    fingerprint,
+    proxy_variables,
+)
 from gpustack_delivery.decisions.node.configuration import source_access
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.kube.informer import Key
@@ -42,7 +46,8 @@ class Connections(Reconciler):
         name, ca_pem = self.ca_bundle
         if name != access.ca_bundle_config_map or self._salt is None:
             return None
-        return fingerprint(_endpoint(access, source), values, ca_pem, self._variables, self._salt)
+        hashes = fingerprint(_endpoint(access, source), values, ca_pem, self._variables, self._salt)
+        return f"{hashes} {WEIGHTS_PROVED}" if source.kind.is_model_hub else hashes
 
     def _reconcile(self, _key: Key) -> float | None:
         if self._salt is None:

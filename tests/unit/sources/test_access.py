@@ -1,6 +1,8 @@
 """Tests which responses of a hub count as proof that a token may read a model."""
 
+import threading
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -8,13 +10,16 @@ import responses
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.patterns import Patterns
+from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
+from gpustack_delivery.net.transport import TooSlowError
 from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.sources.hub_access import MOST_FILES, proving_files
 from gpustack_delivery.sources.huggingface import HuggingFace
-from gpustack_delivery.sources.listing import proving_file
 from gpustack_delivery.sources.modelscope import ModelScope
 from tests.unit.net.helpers import DENIED, UNAVAILABLE, reason_of
+from tests.unit.origin import Origin
 
 HUB = "https://mirror.example"
 NAME = "org/model"
@@ -24,24 +29,29 @@ SIZES = {".gitattributes": 9, "README.md": 70_000, "q4/model.gguf": 10**9, "q8/m
 FILES = [ManifestEntry(path, size, "sha256:" + "b" * 64) for path, size in SIZES.items()]
 WEIGHTS = FILES[2]
 CHECKS: dict[str, Callable[[SourceClient], None]] = {
-    "resolution": lambda hub: hub.prove(NAME, COMMIT, FILES, TOKEN),
+    "resolution": lambda hub: hub.prove(NAME, COMMIT, FILES[:3], TOKEN),
     "revalidation": lambda hub: hub.probe(NAME, COMMIT, TOKEN, Patterns(("q4/", "*.md"))),
 }
 every_check = pytest.mark.parametrize("check", CHECKS.values(), ids=CHECKS)
 
 
-@pytest.fixture(params=["gated", "private", "ModelScope"])
+@pytest.fixture(params=["Hugging Face", "ModelScope"])
 def hub(request: pytest.FixtureRequest, http: Http, web: responses.RequestsMock) -> SourceClient:
-    """Return a client of a mocked mirror that lists a restricted repository to everybody."""
+    """Return a client of a mocked mirror that lists a repository to everybody."""
     web.assert_all_requests_are_fired = False
     if request.param == "ModelScope":
-        blobs = [{"Type": "blob", "Path": path, "Size": 1, "Sha256": "b" * 64} for path in SIZES]
+        blobs = [
+            {"Type": "blob", "Path": path, "Size": size, "Sha256": "b" * 64}
+            for path, size in SIZES.items()
+        ]
         listing: Any = {"Code": 200, "Data": {"Files": blobs}}
         web.get(f"{HUB}/api/v1/models/{NAME}/repo/files", json=listing)
         return ModelScope(HUB, http)
-    listing = [{"type": "file", "path": path, "size": 1, "oid": "a" * 40} for path in SIZES]
+    listing = [
+        {"type": "file", "path": path, "size": size, "oid": "a" * 40}
+        for path, size in SIZES.items()
+    ]
     web.get(f"{HUB}/api/models/{NAME}/tree/{COMMIT}", json=listing)
-    web.get(f"{HUB}/api/models/{NAME}/revision/{COMMIT}", json={"sha": COMMIT, request.param: True})
     return HuggingFace(HUB, http)
 
 
@@ -95,8 +105,60 @@ def test_a_redirect_to_the_upstream_neither_proves_nor_denies_access(
     assert not {"Authorization", "Cookie"} & web.calls[-1].request.headers.keys()
 
 
-@pytest.mark.parametrize(("files", "chosen"), [(FILES, 2), (FILES[:2], 0), (FILES[1:2], 1)])
-def test_small_files_and_the_model_card_are_the_last_choice_to_prove_access(
-    files: list[ManifestEntry], chosen: int
-) -> None:
-    assert proving_file(files) == FILES[chosen]
+@every_check
+@pytest.mark.parametrize(
+    "headers", [{"Content-Length": "0"}, {"Content-Range": "bytes 0-0/134"}], ids=str
+)
+def test_an_answer_of_another_size_proves_nothing(hub, web, check, headers) -> None:
+    """A mirror may send a Git LFS pointer, or an error text with HTTP 200."""
+    answer(web, hub.file_url(NAME, COMMIT, WEIGHTS), 200, **headers)
+    assert reason_of(check, hub) is UNAVAILABLE
+
+
+@every_check
+def test_a_server_without_ranges_is_asked_for_the_whole_file(hub, web, check) -> None:
+    url = hub.file_url(NAME, COMMIT, WEIGHTS)
+    web.head(url)
+    web.get(url, status=501)
+    web.get(url)
+    check(hub)
+    assert "Range" not in web.calls[-1].request.headers
+
+
+@pytest.mark.parametrize(
+    ("sizes", "chosen"),
+    [
+        (
+            {"config.json": 9, "tokenizer.json": 900, "a.safetensors": 50},
+            "tokenizer.json a.safetensors",
+        ),
+        ({"config.json": 9, "1.safetensors": 800, "2.safetensors": 70}, "1.safetensors"),
+        ({"training_args.bin": 5, "model.bin": 90, "model.onnx": 80}, "model.bin model.onnx"),
+        ({"unet/a.pt": 90, "vae/a.pt": 10, "vae/config.json": 20}, "unet/a.pt vae/a.pt"),
+        ({"a.gguf": 10**9, "shard.new": 10**8, "demo.mp4": 10**10}, "a.gguf shard.new"),
+        ({"README.md": 900, ".gitattributes": 9}, ".gitattributes"),
+        ({"README.md": 900}, "README.md"),
+    ],
+)
+def test_the_largest_weights_of_each_type_and_folder_prove_access(sizes, chosen) -> None:
+    files = [ManifestEntry(path, size, "") for path, size in sizes.items()]
+    assert [entry.path for entry in proving_files(files)] == chosen.split()
+
+
+def test_the_requests_of_a_proof_are_bounded() -> None:
+    files = [ManifestEntry(f"step-{number}/model.pt", 9, "") for number in range(500)]
+    assert len(proving_files(files)) == MOST_FILES
+
+
+def test_a_mirror_that_fetches_the_file_first_gets_longer_than_other_requests() -> None:
+    def slowly(_, wire):
+        threading.Event().wait(0.7)
+        wire.respond(200, b"weights")
+
+    http = Http(environment={}, timeout_seconds=0.5)
+    with closing(http), Origin(slowly) as mirror:
+        hub = HuggingFace(mirror.url, http)
+        with pytest.raises(SourceError) as raised:
+            hub.resolve(NAME, "main", None)
+        assert isinstance(raised.value.__cause__, TooSlowError)
+        hub.prove(NAME, COMMIT, [ManifestEntry("model.bin", 7, "")], None)

@@ -194,26 +194,6 @@ def test_a_malformed_entry_fails_the_listing(
     assert reason_of(CALLS["list_tree"], hub) is expected
 
 
-def test_probe_uses_a_subfolder_if_the_root_has_no_files(
-    hub: SourceClient, web: responses.RequestsMock
-) -> None:
-    folder = {"type": "directory", "path": "a", "oid": BLOB, "size": 0}
-    web.get(TREE, json=[folder], match=[responses.matchers.query_param_matcher({})])
-    web.get(f"{TREE}?recursive=true", json=[folder, file("a/b")])
-    gated = {"X-Error-Code": "GatedRepo"}
-    web.head(f"{HUB}/org/model/resolve/{COMMIT}/a/b", status=403, headers=gated)
-    assert reason_of(CALLS["probe"], hub) is DENIED
-
-
-def test_probe_passes_over_the_model_card(hub: SourceClient, web: responses.RequestsMock) -> None:
-    """The access check skips the README, which a gated repository shows to everybody."""
-    card = [file("LICENSE.txt"), file("README.md"), file("banner.png")]
-    web.get(TREE, json=card, match=[responses.matchers.query_param_matcher({})])
-    web.get(f"{TREE}?recursive=true", json=[*card, file("unet/config.json")])
-    web.head(f"{HUB}/org/model/resolve/{COMMIT}/unet/config.json", status=403)
-    assert reason_of(CALLS["probe"], hub) is DENIED
-
-
 @pytest.mark.parametrize(
     ("status", "headers"),
     [
@@ -236,7 +216,6 @@ def test_a_response_from_a_proxy_neither_proves_nor_denies_access(
 def test_probe_fails_for_a_commit_without_files(
     hub: SourceClient, web: responses.RequestsMock
 ) -> None:
-    web.get(TREE, json=[])
     web.get(TREE, json=[])
     assert reason_of(CALLS["probe"], hub) is ResolutionReason.EMPTY_MANIFEST
 

@@ -230,7 +230,7 @@ def test_an_empty_commit_has_no_file_to_list_or_probe(
 def test_a_redirect_or_the_first_byte_proves_access(
     hub: SourceClient, web: responses.RequestsMock, status: int, reason: ResolutionReason | None
 ) -> None:
-    web.get(f"{MODELS}/repo/files", json=envelope({"Files": [tree("a"), blob("z"), blob("b&c")]}))
+    web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob("z"), blob("b&c")]}))
     query = {"Revision": COMMIT, "FilePath": "b&c"}
     headers = {"Location": "https://cdn.example/signed"}
     web.head(f"{MODELS}/repo", status=status, headers=headers, match=[query_param_matcher(query)])

@@ -10,7 +10,7 @@ import responses
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patterns
+from gpustack_delivery.api_types.patterns import FileSelection, Patterns
 from gpustack_delivery.decisions.artifacts.needed_files import describe_patterns
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
@@ -106,21 +106,11 @@ def test_an_endless_listing_fails_whatever_the_patterns(
         listed(hub, Patterns(allow=("0",)))
 
 
-def test_probe_finds_a_file_if_the_root_has_only_the_model_card(http: Http, web: Web) -> None:
-    hub = hugging_face(http, web, ["README.md"], [])
-    hugging_face(http, web, ["README.md", *MANY], ["data/odd"])
-    url = f"https://hub.example/{REPOSITORY}/resolve/{COMMIT}/data/0"
-    signed = {"Location": "https://cdn.example/blob", "X-Repo-Commit": COMMIT}
-    asked = web.head(url, status=302, headers=signed)
-    hub.probe(REPOSITORY, COMMIT, None, EVERYTHING)
-    assert asked.call_count == 1
-
-
 def test_a_revision_that_names_too_many_files_resolves(http: Http, web: Web) -> None:
     web.get(f"{MODELS}/revision/main", body=bytes(BODY_LIMIT_BYTES + 1))
     web.get(f"{MODELS}/revision/main", body=json.dumps({"sha": COMMIT}))
     assert HuggingFace("https://hub.example", http).resolve(REPOSITORY, "main", None) == COMMIT
-    assert str(web.calls[-1].request.url).endswith("?expand=sha&expand=gated&expand=private")
+    assert str(web.calls[-1].request.url).endswith("?expand=sha")
 
 
 def test_a_folder_that_model_scope_cannot_list_is_not_opened(http: Http, web: Web) -> None:

@@ -141,6 +141,45 @@ def test_a_new_leader_tries_a_change_that_it_did_not_see_and_nothing_else() -> N
         assert degraded_reasons(kube).keys() == {"Healthy"}
 
 
+def resolved_without_proof(count: int) -> tuple[EmulatedKube, FakeHub]:
+    """Return artifacts as 0.6.0 left them, which never asked a hub for a public model's weights."""
+    kube, hub = many([f"org/model-{number}" for number in range(count)]), FakeHub()
+    with ArtifactHarness(kube, hub) as harness:
+        harness.settle()
+    for body in kube.all(MODEL_ARTIFACTS):
+        access = body["status"]["lastAccess"]
+        access["connection"] = access["connection"].removesuffix(" proof=weights")
+        kube.put(MODEL_ARTIFACTS, body)
+    hub.calls.clear()
+    return kube, hub
+
+
+def test_an_upgrade_asks_for_the_weights_once_and_not_all_at_once() -> None:
+    kube, hub = resolved_without_proof(60)
+    with ArtifactHarness(kube, hub) as harness:
+        assert probes(hub) < 10
+        harness.advance(60)
+        assert probes(hub) == 60
+    with ArtifactHarness(kube, hub) as harness:
+        harness.advance(600)
+        assert probes(hub) == 60
+        assert degraded_reasons(kube).keys() == {"Healthy"}
+
+
+def test_an_upgrade_revokes_for_refused_weights_but_not_for_an_outage() -> None:
+    kube, hub = resolved_without_proof(1)
+    hub.down()
+    with ArtifactHarness(kube, hub) as harness:
+        harness.advance(60)
+        assert degraded_reasons(kube).keys() == {"Healthy"}
+        hub.error, hub.probe_error = None, MISSING
+        for resolved in ("True", "False"):
+            harness.advance(60)
+            (body,) = kube.all(MODEL_ARTIFACTS)
+            assert body["status"]["conditions"][0]["status"] == resolved
+            assert degraded_reasons(kube).keys() == {"AccessDenied"}
+
+
 def test_an_outdated_crd_causes_no_repeated_checks_or_writes(monkeypatch) -> None:
     to_wire = ArtifactStatus.to_wire
     written = []
