@@ -71,8 +71,6 @@ class ModelsApi:
 
         Args:
             info: the parsed request; never a subresource.
-            request: the request.
-            writes: makes the caller's writes.
             may_create: checks the create permission, which applying a new object needs.
 
         Raises:
@@ -98,12 +96,10 @@ class ModelsApi:
         body = b""
         if info.verb in {"create", "update", "patch"}:
             body = self._body(info, request, content_type, may_create)
-            headers["Content-Type"] = _JSON
-            if info.verb == "patch":
-                headers["Content-Type"] = content_type
         elif info.verb == "delete":
             body = delete_options(request.body, content_type)
-            headers["Content-Type"] = _JSON
+        if request.method != "GET":
+            headers["Content-Type"] = content_type if info.verb == "patch" else _JSON
         path = _stored_path(info)
         if info.verb == "watch":
             forwarded = ForwardedRequest(request.method, path, headers)
