@@ -20,7 +20,8 @@ which the worker tells it from an accident.
 
 Only valid values are saved, so the copy also supplies the last valid value of a Setting that has
 become invalid. The signature policy does not fall back while it is invalid, because its last valid
-value may trust a withdrawn key or require no signature at all.
+value may trust a withdrawn key or require no signature at all. A protection that is stored only
+under a misspelled key counts as invalid, since ignoring the key would leave the protection off.
 """
 
 from collections.abc import Iterable, Mapping
@@ -52,12 +53,13 @@ class StoredSettings:
     """The content of the Settings' Secret.
 
     `uid` is "" while the Secret does not exist. `reset` names the Settings that an annotation marks
-    as reset through the public API.
+    as reset through the public API. `misspelled` has the Setting that each such key resembles.
     """
 
     uid: str = ""
     values: Mapping[str, str] = field(default_factory=dict)
     reset: frozenset[str] = frozenset()
+    misspelled: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
     def from_wire(cls, secret: Mapping[str, Any] | None) -> Self:
@@ -65,7 +67,8 @@ class StoredSettings:
         uid = ""
         if secret:
             uid = secret["metadata"].get("uid", "")
-        return cls(uid, settings.read_secret(secret), frozenset(_annotations(secret, _RESET)))
+        reset = frozenset(_annotations(secret, _RESET))
+        return cls(uid, settings.read_secret(secret), reset, settings.read_misspelled(secret))
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,8 +180,13 @@ def in_force(
     lost = {}
     if copy.exists:
         lost = _lost(stored, replace(copy, values=last_valid), environment)
-    wanted = {**lost, **stored.values}
-    problems = check(effective(wanted, environment))
+    mistaken = {
+        name: f"is stored under the misspelled key {key}: rename or remove that key"
+        for key, name in stored.misspelled.items()
+        if name in PROTECTIONS and name not in stored.values
+    }
+    wanted = {**lost, **stored.values, **dict.fromkeys(mistaken, settings.UNREADABLE)}
+    problems = check(effective(wanted, environment)) | mistaken
     valid = _rolled_back(wanted, problems, last_valid)
     if _NO_PROXY in problems and not effective(wanted, environment)[_PROXY]:
         # A proxy that is switched off needs no exceptions, so invalid ones do not hold it back.

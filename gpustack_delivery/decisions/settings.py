@@ -4,7 +4,8 @@ They live in one Secret of the operator namespace, a data key each. A key that i
 value of its seed variable in the worker's environment, or else the built-in default.
 
 An edit through the public API is validated before it is stored. A value that was written directly
-to the Secret is validated when the worker reads it. An invalid seed stops the worker from starting.
+to the Secret is validated when the worker reads it. An invalid seed stops the worker from starting,
+and so does the misspelled seed of a protection.
 """
 
 import base64
@@ -27,9 +28,12 @@ SECRET_NAME: Final = "gpustack-settings"  # noqa: S105 - an object's name
 NODE_DELIVERY: Final = "Node"
 MAX_HIGH_PERCENT: Final = 95
 MAX_CONCURRENCY: Final = 64
+UNREADABLE: Final = "\N{REPLACEMENT CHARACTER}"
+"""Stands for a value that cannot be read; no Setting accepts it."""
 _SEED_PREFIX: Final = "GPUSTACK_"
 # The service link variables that Kubernetes injects into Pods.
 _SERVICE_LINK: Final = re.compile(r".*(_SERVICE_HOST|_SERVICE_PORT(_\w+)?|_PORT(_\d+_\w+)?)")
+_PROTECTING_WORD: Final = re.compile("ENDPOINT|PROXY|CA_BUNDLE|SIGNATURE")
 
 
 class Group(Enum):
@@ -50,7 +54,8 @@ class Setting[Value]:
     Attributes:
         parse: returns the value of a text, or raises a ValueError that does not quote it.
         implausible: returns why a valid text looks like a mistake, such as 100 bytes per second.
-            An edit to such a value is rejected, but a stored one applies and is reported.
+            An edit to such a value is rejected, but a stored one applies and is reported. For a
+            protection, such a value is invalid.
         node_field: the attribute of `NodeStoreSpec` that carries the value to the nodes, as a
             dotted path. The value must then be a text, a whole number or a switch.
         pool_field: the attribute of `StoreSpec` that overrides the value on a ModelStore's nodes,
@@ -291,31 +296,34 @@ def read_misspelled(secret: Mapping[str, Any] | None) -> dict[str, str]:
 
     Other unknown keys are ignored, since they may belong to other programs.
     """
-    names = [setting.name for setting in SETTINGS]
+    names = {setting.name for setting in SETTINGS}
     others = ((secret or {}).get("data") or {}).keys() - names
-    near = {
-        key: get_close_matches(key.lower().replace("_", "-").replace(".", "-"), names, 1, 0.9)
-        for key in sorted(others)
-    }
-    return {key: found[0] for key, found in near.items() if found}
+    near = {key: _nearest(key, 0.9) for key in sorted(others)}
+    return {key: setting.name for key, setting in near.items() if setting}
+
+
+def _nearest(text: str, cutoff: float) -> Setting[Any] | None:
+    """Return the Setting whose name or seed a text resembles, in any case and with any dashes."""
+    name = re.sub("[_.]", "-", text.lower())
+    named = {setting.name: setting for setting in SETTINGS}
+    # The prefix that all seeds share must not make them similar, but it may be misspelled too.
+    first, _, rest = name.partition("-")
+    if get_close_matches(first, ["gpustack"], 1, 0.8):
+        name = rest
+    return next((named[near] for near in get_close_matches(name, named, 1, cutoff)), None)
 
 
 def read_unknown_seeds(variables: Iterable[str]) -> dict[str, Setting[Any] | None]:
     """Map each environment variable that seems misspelled to the most similar Setting, or None."""
-    named = {setting.name: setting for setting in SETTINGS}
     seeds = {setting.seed_variable for setting in SETTINGS}
     found: dict[str, Setting[Any] | None] = {}
     for variable in sorted(set(variables) - seeds):
         prefixed = variable.startswith(_SEED_PREFIX)
         if prefixed and _SERVICE_LINK.fullmatch(variable):
             continue
-        name = variable.removeprefix(_SEED_PREFIX).lower().replace("_", "-")
-        cutoff = 0.55 if prefixed else 0.95
-        near = get_close_matches(name, named, 1, cutoff)
-        if near:
-            found[variable] = named[near[0]]
-        elif prefixed:
-            found[variable] = None
+        nearest = _nearest(variable, 0.55 if prefixed else 0.95)
+        if nearest or prefixed:
+            found[variable] = nearest
     return found
 
 
@@ -344,6 +352,12 @@ def check(values: Mapping[str, str]) -> dict[str, str]:
             setting.value(values)
         except ValueError as error:
             problems[setting.name] = str(error)
+            continue
+        # Such an endpoint or proxy could get a token that is not meant for it, or in the clear.
+        if setting.group is Group.PROTECTION and setting.implausible:
+            why = setting.implausible(values[setting.name])
+            if why:
+                problems[setting.name] = why
     high = HIGH_WATERMARK.name
     low = LOW_WATERMARK.name
     if not {high, low} & problems.keys() and int(values[low]) >= int(values[high]):
@@ -396,7 +410,8 @@ def edit_problem(
 def check_seeds(environment: Mapping[str, str]) -> None:
     """Validate the seeds, the environment variables that give Settings their initial values.
 
-    The worker does not start with an invalid one.
+    The worker does not start with an invalid one, nor with a variable that seems meant as the seed
+    of a protection: that protection would be off.
 
     Rule: OP-SET-02.
 
@@ -410,17 +425,25 @@ def check_seeds(environment: Mapping[str, str]) -> None:
                 f"{setting.seed_variable} (the seed of the Setting {setting.name}) "
                 f"{problems[setting.name]}"
             )
+    for variable, nearest in read_unknown_seeds(environment).items():
+        protects = nearest is not None and nearest.group is not Group.ORDINARY
+        if protects or _PROTECTING_WORD.search(variable):
+            raise ConfigurationError(
+                f"{_unknown_seed(variable, nearest)}; correct or remove it, because it seems meant "
+                "for a protection or an endpoint"
+            )
 
 
 def unknown_seeds(variables: Iterable[str]) -> list[str]:
     """Return a warning for each environment variable that looks like a Setting's but is not."""
-    warnings = []
-    for variable, nearest in read_unknown_seeds(variables).items():
-        warning = f"the variable {variable} seeds no Setting and is ignored"
-        if nearest:
-            warning += f"; the most similar valid name is {nearest.seed_variable}"
-        warnings.append(warning)
-    return warnings
+    return [_unknown_seed(*found) for found in read_unknown_seeds(variables).items()]
+
+
+def _unknown_seed(variable: str, nearest: Setting[Any] | None) -> str:
+    message = f"the variable {variable} seeds no Setting"
+    if nearest:
+        message += f"; the most similar valid name is {nearest.seed_variable}"
+    return message
 
 
 def keeps_refused(values: Mapping[str, str]) -> bool:
@@ -437,5 +460,5 @@ def _decode(encoded: str) -> str:
     try:
         raw = base64.b64decode(encoded or "", validate=True)
     except binascii.Error:
-        return "\N{REPLACEMENT CHARACTER}"
+        return UNREADABLE
     return raw.decode(errors="replace").strip()

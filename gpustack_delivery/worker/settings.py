@@ -7,7 +7,6 @@ saves the copy, and reports problems in the log and as Events on the Secret.
 
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Final
 
 from gpustack_delivery.api_types.metadata import Metadata
@@ -18,7 +17,6 @@ from gpustack_delivery.api_types.resources import (
     NODE_MODEL_STORES,
     SECRETS,
     VALIDATING_WEBHOOKS,
-    Json,
 )
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions.kept_settings import (
@@ -32,7 +30,7 @@ from gpustack_delivery.decisions.kept_settings import (
 )
 from gpustack_delivery.decisions.messages import abbreviate
 from gpustack_delivery.decisions.node.configuration import settings_of
-from gpustack_delivery.decisions.settings import SECRET_NAME, SIGNATURE_POLICY, read_misspelled
+from gpustack_delivery.decisions.settings import SECRET_NAME, SIGNATURE_POLICY
 from gpustack_delivery.errors import ConfigurationError, InvalidError, KubeError
 from gpustack_delivery.kube.events import NORMAL, WARNING, EventRecorder
 from gpustack_delivery.kube.informer import Informer, Key
@@ -45,21 +43,6 @@ from gpustack_delivery.worker.idle_settings import idle_settings
 _RESYNC_SECONDS: Final = 300.0
 _RETRY_SECONDS: Final = 10.0
 _log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class _Secret:
-    """The Settings' Secret without its resourceVersion, so only real changes notify listeners."""
-
-    stored: StoredSettings
-    misspelled: Mapping[str, str]
-
-
-_ABSENT: Final = _Secret(StoredSettings(), {})
-
-
-def _decode(body: Json) -> _Secret:
-    return _Secret(StoredSettings.from_wire(body), read_misspelled(body))
 
 
 def read_kept(kube: Kube, webhook_configuration: str) -> KeptSettings:
@@ -137,7 +120,7 @@ class Settings(BackgroundThread):
         self._unsaved = False
         self._listeners: list[Callable[[], None]] = []
         selection = ListSelection(SECRETS, namespace, field_selector=f"metadata.name={SECRET_NAME}")
-        self._informer = Informer(kube, clock, selection, _decode)
+        self._informer = Informer(kube, clock, selection, StoredSettings.from_wire)
         self._informer.subscribe(self._secret_changed)
         self._informer.when_synced(self._synced)
         # The copy is watched so that it can be restored at once: `helm upgrade --force` deletes it,
@@ -288,21 +271,21 @@ class Settings(BackgroundThread):
 
     def _synced(self) -> None:
         if self._stored is None:
-            self._apply(_ABSENT)
+            self._apply(StoredSettings())
 
-    def _secret_changed(self, _key: Key, _old: _Secret | None, secret: _Secret | None) -> None:
-        self._apply(secret or _ABSENT)
+    def _secret_changed(self, _key: Key, _old: object, stored: StoredSettings | None) -> None:
+        self._apply(stored or StoredSettings())
 
-    def _apply(self, secret: _Secret) -> None:
+    def _apply(self, stored: StoredSettings) -> None:
         """Put the Secret's values in force, report problems and notify the listeners."""
-        stored = secret.stored
         now = in_force(stored, self._kept, self.environment)
         for message in (*now.invalid.values(), *now.implausible.values()):
             self._warn(stored, f"the Setting {message}")
-        for key, name in secret.misspelled.items():
+        ignored = {key: name for key, name in stored.misspelled.items() if name not in now.invalid}
+        for key, name in ignored.items():
             self._warn(stored, f"the key {key} is not a Setting and is ignored; use {name}")
         self._report_changes(stored, now.kept)
-        self.invalid_count = len(now.invalid) + len(secret.misspelled)
+        self.invalid_count = len(now.invalid) + len(ignored)
         self._in_force = now
         with self._changed:
             self._kept = now.kept

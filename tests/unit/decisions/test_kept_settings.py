@@ -3,7 +3,9 @@
 Such Settings are called *lost*. A *protection* is a Setting that matters for security.
 """
 
+import base64
 from itertools import product
+from typing import Any
 
 import pytest
 
@@ -231,3 +233,16 @@ def test_stored_exceptions_that_match_no_host_are_reported_and_leave_the_proxy_o
     assert "number 2: separate the entries by commas" in now.implausible[NO_PROXY]
     assert now.values[PROXY] == PROXIED[PROXY]
     assert settings.NO_PROXY.value(now.values) == ".corp.example"
+
+
+@pytest.mark.parametrize("spelling", ["{}x", "gpustack_{}"])
+@pytest.mark.parametrize("name", PROTECTIONS)
+def test_a_protection_under_a_misspelled_key_is_not_left_off(name: str, spelling: str) -> None:
+    key = spelling.format(name)
+    secret: dict[str, Any] = {"metadata": {"uid": "uid"}, "data": {key: ""}}
+    now = in_force(StoredSettings.from_wire(secret), KeptSettings(), {})
+    assert f"misspelled key {key}" in now.invalid[name]
+    assert now.blocked or name in settings.check(now.values)
+    assert in_force(StoredSettings.from_wire(secret), now.kept, {}) == now
+    secret["data"][name] = base64.b64encode(PROTECTIONS[name].default.encode()).decode()
+    assert not in_force(StoredSettings.from_wire(secret), now.kept, {}).invalid

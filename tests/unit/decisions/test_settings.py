@@ -124,13 +124,16 @@ def test_each_setting_accepts_only_its_documented_values(
         (settings.HTTPS_PROXY, ["http://wpad/proxy.pac", "http://proxy:1?a"], "the proxy alone"),
     ],
 )
-def test_implausible_values_are_rejected_in_an_edit_but_apply_if_stored(
+def test_implausible_values_are_rejected_and_apply_if_stored_unless_they_protect(
     setting: settings.Setting, wrong: list[str], expected: str
 ) -> None:
     for value in wrong:
         values = effective({setting.name: value}, {})
-        assert check(values) == {}, value
-        assert expected in implausible_values(values)[setting.name]
+        if setting.group is settings.Group.PROTECTION:
+            assert expected in check(values)[setting.name]
+        else:
+            assert check(values) == {}, value
+            assert expected in implausible_values(values)[setting.name]
         assert expected in edit_problem({}, {}, setting.name, value)
         assert edit_problem({setting.name: value}, {}, setting.name, None) is None
         assert edit_problem({setting.name: value}, {}, settings.PEER_SYNC.name, "false") is None
@@ -214,3 +217,30 @@ def test_a_misspelled_seed_maps_to_the_nearest_setting() -> None:
     }
     found = settings.read_unknown_seeds(near | others | {"GPUSTACK_DEBUG"})
     assert found == dict.fromkeys(near, settings.HIGH_WATERMARK) | {"GPUSTACK_DEBUG": None}
+
+
+@pytest.mark.parametrize(
+    "variable",
+    [
+        "GPUSTACK_MODEL_ARTIFACT_SIGNATURES_POLICY",
+        "GPUSTAK_MODEL_ARTIFACT_SIGNATURE_POLICY",
+        "gpustack_model_artifact_signature_policy",
+        "MODEL_ARTIFACT_SIGNATURE_POLICY",
+        "GPUSTACK_MODEL_ARTIFACT_HUGGING_FACE_ENDPOINT",
+        "GPUSTACK_MODEL_ARTIFACT_OCI_REGISTRY",
+        "GPUSTACK_MODEL_ARTIFACT_NOPROXY",
+        "GPUSTACK_HF_ENDPOINT",
+        "GPUSTACK_CA_BUNDLE",
+    ],
+)
+def test_the_misspelled_seed_of_a_protection_stops_the_worker(variable: str) -> None:
+    with pytest.raises(ConfigurationError, match=f"{variable} seeds no Setting"):
+        settings.check_seeds({variable: "x"})
+
+
+def test_other_unknown_variables_are_only_reported() -> None:
+    unknown = ["GPUSTACK_DEBUG", "GPUSTACK_MODEL_STORE_HIGH_WATERMARKS"]
+    foreign = ["HTTPS_PROXY", "GPUSTACK_PROXY_SERVICE_HOST", "OTEL_EXPORTER_OTLP_ENDPOINT"]
+    environment = dict.fromkeys([*unknown, *foreign], "1")
+    settings.check_seeds(environment)
+    assert list(settings.read_unknown_seeds(environment)) == unknown

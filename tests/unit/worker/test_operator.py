@@ -148,6 +148,6 @@ def test_a_misspelled_seed_is_logged_at_startup(caplog: pytest.LogCaptureFixture
     """An unknown GPUSTACK_ environment variable is logged with the most similar valid name."""
     with running(cluster(), SteppedClock(), environment={"GPUSTACK_HIGH_WATERMARK": "85"}):
         assert (
-            "the variable GPUSTACK_HIGH_WATERMARK seeds no Setting and is ignored; "
+            "the variable GPUSTACK_HIGH_WATERMARK seeds no Setting; "
             "the most similar valid name is GPUSTACK_MODEL_STORE_HIGH_WATERMARK"
         ) in caplog.messages
