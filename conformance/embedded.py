@@ -47,6 +47,8 @@ WORKER_ACCOUNT: Final = f"{RELEASE}-worker"
 PLUGIN_ACCOUNT: Final = f"{RELEASE}-model-manager"
 PUBLIC_API: Final = f"{RELEASE}-public-api"
 _POD_START_SECONDS: Final = 30
+WITH_AN_IMAGE: Final[Json] = {"image": {"repository": "registry.example/gpustack-delivery"}}
+"""The one value without which the chart does not render. The emulator pulls no image."""
 _YEAR_SECONDS: Final = 365 * 24 * 3600
 
 
@@ -157,6 +159,7 @@ class Embedded:
         self.namespace = namespace
         self.peer_token_seconds = _YEAR_SECONDS
         self._values = dict(values or {})
+        self._values["image"] = {**WITH_AN_IMAGE["image"], **self._values.get("image", {})}
         self._values["modelManager"] = {"port": 0, **self._values.get("modelManager", {})}
         self._objects: list[Json] = []
         self._worker: Worker | None = None

@@ -88,7 +88,8 @@ def _prose(text: str) -> str:
 
 
 def _objects() -> Iterator[tuple[str, str]]:
-    for made in render(_CHART, release="gpustack-delivery", namespace="gpustack-system", values={}):
+    values = {"image": {"repository": "registry.example/gpustack-delivery"}}
+    for made in render(_CHART, release="delivery", namespace="gpustack-system", values=values):
         if made["kind"] != "CustomResourceDefinition":
             continue
         spec = made["spec"]

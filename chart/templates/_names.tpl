@@ -55,11 +55,9 @@ the values, where --reuse-values would carry it over to the next release. */}}
 {{- end }}
 {{- end }}
 
-{{- /* The name of the Pod webhooks' configuration; empty without one. They are on unless a value says otherwise, since
---reuse-values leaves out the values that an earlier chart lacked. */}}
+{{- /* The name of the Pod webhooks' configuration; empty without one. */}}
 {{- define "gpustack-delivery.podWebhooks" -}}
-{{- $switches := default (dict) .Values.podWebhook }}
-{{- if and .Values.worker.enabled (or (ne (toString $switches.claims) "false") (ne (toString $switches.preferWarmNodes) "false")) }}
+{{- if and .Values.worker.enabled (or .Values.podWebhook.claims .Values.podWebhook.preferWarmNodes) }}
 {{- printf "zz-%s-pods" (include "gpustack-delivery.fullname" .) }}
 {{- end }}
 {{- end }}
@@ -92,9 +90,10 @@ workloads have it as an annotation. */}}
 {{- end }}
 
 {{- /* The rules of the value networkPolicy that are in force, as YAML. There are none if the administrator has turned off
-the plugins' policies, or if --reuse-values has left the value out: a missing value must not open the network. */}}
+the plugins' policies. */}}
 {{- define "gpustack-delivery.networkRules" -}}
-{{- $rules := ternary (default (dict) .Values.networkPolicy) (dict) .Values.modelManager.networkPolicy.enabled }}
-workerIngress: {{ ternary $rules.workerIngress (list) .Values.worker.enabled | toJson }}
-egress: {{ $rules.egress | toJson }}
+{{- $rules := ternary .Values.networkPolicy (dict) .Values.modelManager.networkPolicy.enabled }}
+{{- $otherwise := ternary (list) (list (dict)) (empty $rules.allowAll) }}
+workerIngress: {{ ternary (default $otherwise $rules.workerIngress) (list) .Values.worker.enabled | toJson }}
+egress: {{ default $otherwise $rules.egress | toJson }}
 {{- end }}

@@ -1,5 +1,4 @@
-{{- /* The system priority classes of our Pods, as the items of a list; empty if there is to be no quota for them. The quota
-is on unless the value says otherwise, since --reuse-values leaves out the values that an earlier chart lacked. */}}
+{{- /* The system priority classes of our Pods, as the items of a list; empty if there is to be no quota for them. */}}
 {{- define "gpustack-delivery.quotaClasses" -}}
 {{- $classes := list }}
 {{- range list .Values.worker .Values.modelManager }}
@@ -7,7 +6,7 @@ is on unless the value says otherwise, since --reuse-values leaves out the value
 {{- $classes = concat $classes (list .priorityClassName) }}
 {{- end }}
 {{- end }}
-{{- if and $classes (ne (toString .Values.priorityClassQuota) "false") }}
+{{- if and $classes .Values.priorityClassQuota }}
 {{- uniq $classes | toYaml }}
 {{- end }}
 {{- end }}

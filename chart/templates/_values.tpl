@@ -60,5 +60,5 @@ has it. Seeds that the chart or its values files set are kept out of that list, 
 
 {{- /* The name of a pull Secret. Some charts list them as names, and others as objects. */}}
 {{- define "gpustack-delivery.secretName" -}}
-{{ if kindIs "string" . }}{{ . }}{{ else }}{{ default "" .name }}{{ end }}
+{{ if kindIs "string" . }}{{ . }}{{ else }}{{ .name }}{{ end }}
 {{- end }}

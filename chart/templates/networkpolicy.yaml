@@ -66,8 +66,8 @@ spec:
 {{- end }}
 {{- end }}
 {{- end }}
-{{- /* A policy isolates the Pods that it selects, even in a namespace that denies nothing. The chart cannot know the
-addresses of the API server, DNS, sources and proxies, or a sidecar's ports, so the default rules below allow everything. */}}
+{{- /* A policy isolates the Pods that it selects, even in a namespace that denies nothing, and widens the others
+that select them. So the following exist only where the administrator has asked for them. */}}
 {{- $rules := include "gpustack-delivery.networkRules" . | fromYaml }}
 {{- if $rules.workerIngress }}
 ---

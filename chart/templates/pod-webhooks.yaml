@@ -12,7 +12,7 @@ metadata:
   annotations:
     admissions.enforcer/disabled: "true"
 webhooks:
-  {{- if ne (toString (default (dict) $.Values.podWebhook).claims) "false" }}
+  {{- if $.Values.podWebhook.claims }}
   # Fails closed: a refused Pod is created again by its controller, but an admitted one would wait for the claim forever.
   - name: claims.pods.worker.gpustack.ai
     admissionReviewVersions: [v1]
@@ -43,7 +43,7 @@ webhooks:
         resources: [pods]
         scope: Namespaced
   {{- end }}
-  {{- if ne (toString (default (dict) $.Values.podWebhook).preferWarmNodes) "false" }}
+  {{- if $.Values.podWebhook.preferWarmNodes }}
   # Second, so that it sees the replaced claims. Never reinvoked, so that a hung worker costs the timeout only once.
   - name: placement.pods.worker.gpustack.ai
     admissionReviewVersions: [v1]

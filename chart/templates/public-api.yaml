@@ -15,7 +15,7 @@ spec:
     {{- include "gpustack-delivery.selector" . | nindent 4 }}
     app.kubernetes.io/component: worker
     {{- if not $ownApiPort }}
-    # Workers of an earlier chart would answer 404 there, which clients take for a deleted object.
+    # While an upgrade turns the API on, the old workers would answer 404, which clients take for a deleted object.
     worker.gpustack.ai/public-api: on-webhook-port
     {{- end }}
   ports:

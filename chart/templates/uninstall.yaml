@@ -1,7 +1,7 @@
 {{- $name := include "gpustack-delivery.fullname" . }}
-{{- if and .Values.worker.enabled (ne (toString .Values.worker.uninstallJob) "false") }}
+{{- if and .Values.worker.enabled .Values.worker.uninstallJob }}
 {{- /* A post-delete hook removes the worker's finalizer from artifacts, which would otherwise block namespace deletion.
-`--no-hooks` skips it. `helm upgrade --reuse-values` leaves worker.uninstallJob unset, which counts as true. */}}
+`--no-hooks` skips it. */}}
 {{- range $kind := list "ServiceAccount" "ClusterRole" "ClusterRoleBinding" }}
 apiVersion: {{ ternary "v1" "rbac.authorization.k8s.io/v1" (eq $kind "ServiceAccount") }}
 kind: {{ $kind }}

@@ -47,7 +47,7 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch]
-  {{- if ne (toString .Values.worker.createPods) "false" }}
+  {{- if .Values.worker.createPods }}
   # Warm-up Pods, pull Pods and the consumers' Pods run in tenants' namespaces.
   - apiGroups: [""]
     resources: [pods]
@@ -78,7 +78,7 @@ rules:
     resources: [nodes/proxy]
     verbs: [get]
   {{- end }}
-  {{- if ne (toString .Values.worker.allSecrets) "false" }}
+  {{- if .Values.worker.allSecrets }}
   # Artifacts in any namespace reference Secrets. A changed or deleted Secret must take effect immediately
   # (AR-REV-01, AR-REV-04), which needs a watch; see docs/decisions/0008-the-worker-watches-secrets.md.
   - apiGroups: [""]
@@ -142,7 +142,7 @@ metadata:
   labels:
     {{- include "gpustack-delivery.labels" . | nindent 4 }}
 rules:
-  {{- if eq (toString .Values.worker.allSecrets) "false" }}
+  {{- if not .Values.worker.allSecrets }}
   # The Settings and the serving certificate.
   - apiGroups: [""]
     resources: [secrets]

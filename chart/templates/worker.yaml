@@ -94,7 +94,7 @@ spec:
             {{- with include "gpustack-delivery.podWebhooks" . }}
             - --pod-webhook-configuration={{ . }}
             {{- end }}
-            {{- if eq (toString .Values.worker.allSecrets) "false" }}
+            {{- if not .Values.worker.allSecrets }}
             - --watch-own-secrets
             {{- end }}
             {{- if .Values.consumers.enabled }}
@@ -133,7 +133,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             {{- $env := .Values.worker.env }}
-            {{- include "gpustack-delivery.seed" (list $env "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE" (default "Node" .Values.worker.deliveryMode)) }}
+            {{- include "gpustack-delivery.seed" (list $env "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE" .Values.worker.deliveryMode) }}
             {{- include "gpustack-delivery.seed" (list $env "GPUSTACK_MODEL_STORE_DOWNLOAD_CONCURRENCY" .Values.worker.downloadConcurrency) }}
             {{- if (default (dict) .Values.global).imageRegistry }}
             {{- $image := include "gpustack-delivery.mirrored" (list . "gpustack/mirrored-python:3.12-alpine") }}

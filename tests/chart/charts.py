@@ -9,12 +9,14 @@ import pytest
 import yaml
 
 from emulator.chart import render
+from emulator.chart.values import merge_values
 from tests.clients import helm
 from tests.repository.tree import ROOT
 
 CHART: Final = ROOT / "chart"
 RELEASE: Final = "gpustack-delivery"
 NAMESPACE: Final = "gpustack-system"
+REPOSITORY: Final = "registry.example/team/gpustack-delivery"
 MODE: Final = "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE"
 SCHEMA: Final = json.loads((CHART / "values.schema.json").read_text("utf-8"))
 DEFAULTS: Final = yaml.safe_load((CHART / "values.yaml").read_text("utf-8"))
@@ -114,7 +116,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "imageRegistry": "mirror.example/hub/",
             "imagePullSecrets": ["a", {"name": "b"}],
         },
-        "imagePullSecrets": [{"name": "b"}, {}],
+        "imagePullSecrets": [{"name": "b"}],
         "modelManager": {"registrar": {"image": "registry.k8s.io/sig-storage/registrar:1"}},
     },
     "other names": {"fullnameOverride": "other", "volumeWebhook": {"enabled": True}},
@@ -148,17 +150,23 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
         "worker": {"enabled": False},
         "monitoring": {"rules": {"enabled": True}},
     },
+    "a namespace that denies all": {"networkPolicy": {"allowAll": True}},
     "no policy": {"modelManager": {"networkPolicy": {"enabled": False}}},
 }
 """Named sets of chart values."""
 _LOADER: Final = yaml.CSafeLoader if hasattr(yaml, "CSafeLoader") else yaml.SafeLoader
 
 
+def with_image(values: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Return the values with the one that has no default, unless they set or remove it."""
+    return merge_values({"image": {"repository": REPOSITORY}}, values or {}, keep_none=True)
+
+
 def ours(
     values: Mapping[str, Any], *, release: str = RELEASE, namespace: str = NAMESPACE
 ) -> dict[str, Any]:
     """Render the chart with the emulator, and return the objects by kind and name."""
-    found = render(CHART, release=release, namespace=namespace, values=values)
+    found = render(CHART, release=release, namespace=namespace, values=with_image(values))
     return {f"{item['kind']} {item['metadata']['name']}": item for item in found}
 
 
@@ -182,7 +190,7 @@ def render_with_helm(
     ]
     done = subprocess.run(  # noqa: S603 - helm and our own chart
         [*command, "-f", "-"],
-        input=json.dumps(values),
+        input=json.dumps(with_image(values)),
         capture_output=True,
         text=True,
         check=True,

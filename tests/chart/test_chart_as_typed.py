@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from emulator.chart import ChartError, given
-from tests.chart.charts import CHART, HELMS, SCHEMA, ours
+from tests.chart.charts import CHART, HELMS, REPOSITORY, SCHEMA, ours
 from tests.clients import helm
 
 TYPED: Final = """
@@ -70,6 +70,11 @@ REFUSED: Final = {
     "monitoring.rules.labels={app.kubernetes.io/name: mine}": "the chart's own label",
     "publicApi.port=443": "not root",
     "worker.resources.limits.memory=1GB": "such as 512Mi",
+    "worker.resources.limits.memory=${MEMORY}": "such as 512Mi",
+    "worker.env=[{name: HF_ENDPOINT}]": "put GPUSTACK_MODEL_ARTIFACT_HUGGINGFACE_ENDPOINT into",
+    "worker.env=[{name: AWS_CA_BUNDLE}]": "put GPUSTACK_MODEL_ARTIFACT_CA_BUNDLE into",
+    "modelManager.env=[{name: MODELSCOPE_DOMAIN}]": "MODELSCOPE_ENDPOINT into worker.env",
+    "global.imageRegistery=mirror.example": "set global.imageRegistry",
     "worker.extraArgs=[--log-level debug]": "--FLAG=VALUE",
     "worker.env=[{name: KUBERNETES_POD_NAMESPACE}]": "the chart's own variable",
     "worker.podLabels={app.kubernetes.io/component: mine}": "the chart's own label",
@@ -81,6 +86,7 @@ REFUSED: Final = {
 def template(major: str, values: str, *flags: str) -> str:
     """Return what Helm renders, hooks included. Raises ChartError with Helm's message."""
     command = [helm(major), "template", "a", str(CHART), "-f", "-", *flags]
+    command.append(f"--set=image.repository={REPOSITORY}")
     done = subprocess.run(command, input=values, capture_output=True, text=True, check=False)  # noqa: S603 - our own chart
     if done.returncode:
         raise ChartError(done.stderr)
@@ -124,12 +130,6 @@ def test_text_that_kubernetes_checks_is_passed_on(
 ) -> None:
     worker = ours({"worker": {value: entries}})["Deployment gpustack-delivery-worker"]
     assert entries.items() <= worker["spec"]["template"]["metadata"][field].items()
-
-
-def test_a_quantity_may_be_a_placeholder() -> None:
-    objects = ours({"worker": {"resources": {"limits": {"memory": "${MEMORY}"}}}})
-    pod = objects["Deployment gpustack-delivery-worker"]["spec"]["template"]["spec"]
-    assert pod["containers"][0]["resources"]["limits"]["memory"] == "${MEMORY}"
 
 
 @pytest.mark.parametrize("setting", REFUSED)

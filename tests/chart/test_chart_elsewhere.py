@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from tests.chart.charts import CHART, HELMS, OWN_AFFINITY, RELEASE, VALUES, ours
+from tests.chart.charts import CHART, HELMS, OWN_AFFINITY, RELEASE, VALUES, ours, with_image
 from tests.chart.test_chart_in_production import ENGINES, pod, run_helm, uninstall_jobs
 
 SAFE_TO_EVICT: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict"
@@ -25,7 +25,6 @@ def of_kind(objects: dict[str, Any], kind: str) -> list[Any]:
     ("values", "classes"),
     [
         ({}, ["system-cluster-critical", "system-node-critical"]),
-        ({"priorityClassQuota": None}, ["system-cluster-critical", "system-node-critical"]),
         ({"worker": {"enabled": False}}, ["system-node-critical"]),
         ({"worker": {"priorityClassName": "system-node-critical"}}, ["system-node-critical"]),
         ({"modelManager": {"priorityClassName": "own"}}, ["system-cluster-critical"]),
@@ -126,7 +125,10 @@ def test_the_chart_is_a_dependency_under_an_alias(major: str, tmp_path: Path) ->
     (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
 
     def rendered(own: dict[str, Any]) -> list[Any]:
-        values = {"global": {"imageRegistry": "mirror.example", "team": "a"}, "models": own}
+        values = {
+            "global": {"imageRegistry": "mirror.example", "team": "a"},
+            "models": with_image(own),
+        }
         arguments = ("template", "1.shop", str(tmp_path), "--kube-version=1.33.0")
         status, _, text = run_helm(major, *arguments, values=values).partition("\n")
         assert status == "exit 0", text

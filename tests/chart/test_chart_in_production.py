@@ -20,6 +20,7 @@ from tests.chart.charts import (
     VALUES,
     ours,
     render_with_helm,
+    with_image,
 )
 from tests.clients import helm
 
@@ -51,7 +52,7 @@ def run_helm(major: str, *arguments: str, values: Mapping[str, Any] | None = Non
     """Run Helm, and return one text: a line "exit N", then its stdout and stderr."""
     done = subprocess.run(  # noqa: S603 - helm and our own chart
         [helm(major), *arguments, "-f", "-"],
-        input=json.dumps(values or {}),
+        input=json.dumps(with_image(values)),
         capture_output=True,
         text=True,
         check=False,
@@ -80,23 +81,19 @@ def test_the_notes_describe_only_what_was_installed(name: str, tmp_path: Path) -
     assert "global.storageClass has no effect" in notes
     assert ("pod-security.kubernetes.io/enforce=privileged" in notes) == (name == "as it comes")
     assert "else-where" in notes
-    assert "this project does not publish a.example/gpustack/gpustack-delivery:" in notes
     assert NAMESPACE not in notes
     assert notes.count("has no effect") == 1
 
 
 @pytest.mark.needs("helm-4")
 def test_notes_name_values_without_effect(tmp_path: Path) -> None:
-    """The notes warn of values for a disabled feature, and of the hub clients' variables."""
+    """The notes warn of values for a disabled feature, and of a hub client's token."""
     dry = ("install", RELEASE, str(CHART), "--dry-run=client", "--kubeconfig", str(tmp_path / "no"))
     labels = {"labels": {"release": "stack"}}
     values: dict[str, Any] = {
         "monitoring": dict.fromkeys(("podMonitor", "rules", "dashboard"), labels),
         "volumeWebhook": {"namespaceSelector": {"matchLabels": {"a": "b"}}},
         "publicApi": {"enabled": False, "port": 9444},
-        "imagePullSecrets": ["named", {"secretName": "pull"}],
-        "networkPolicy": {"egress": [{"ports": [{"port": 443}]}]},
-        "worker": {"env": [{"name": "HF_ENDPOINT", "value": "https://mirror.example"}]},
         "modelManager": {
             "env": [{"name": "HF_TOKEN", "value": "x"}],
             "networkPolicy": {"enabled": False, "scrapers": [{"podSelector": {}}]},
@@ -105,8 +102,7 @@ def test_notes_name_values_without_effect(tmp_path: Path) -> None:
     _, notes = run_helm("4", *dry, values=values).split("\nNOTES:\n")
     assert {line.split()[1] for line in notes.splitlines() if "has no effect" in line} == {
         *(f"monitoring.{part}" for part in values["monitoring"]),
-        *("volumeWebhook", "publicApi", "modelManager.networkPolicy", "HF_ENDPOINT", "HF_TOKEN"),
-        *("imagePullSecrets", "networkPolicy.egress"),
+        *("volumeWebhook", "publicApi", "modelManager.networkPolicy", "HF_TOKEN"),
     }
 
 
@@ -185,7 +181,7 @@ def test_global_values_reach_every_image(engine: Any) -> None:
     for spec in (plugin, worker):
         assert spec["imagePullSecrets"] == [{"name": "b"}, {"name": "a"}]
         name = container(spec, "main")["image"].partition(":")[0]
-        assert name == "mirror.example/hub/gpustack/gpustack-delivery"
+        assert name == "mirror.example/hub/team/gpustack-delivery"
     registrar = container(plugin, "registrar")
     assert registrar["image"] == "mirror.example/hub/sig-storage/registrar:1"
     assert registrar["imagePullPolicy"] == "IfNotPresent"
@@ -253,9 +249,9 @@ def test_meshing_the_worker_does_not_mesh_the_uninstall_job() -> None:
 
 @pytest.mark.needs("helm-4")
 def test_the_uninstall_job_can_be_left_out() -> None:
-    """`uninstallJob: false` omits the Job; a missing value, as from an older release, keeps it."""
+
     assert not uninstall_jobs({"worker": {"uninstallJob": False}})
-    assert uninstall_jobs({"worker": {"uninstallJob": None}, "global": None})
+    assert uninstall_jobs({"global": None})
 
 
 def test_service_names_fit_63_characters_with_the_longest_release_name() -> None:

@@ -24,7 +24,7 @@ OWN: Final = {
     "worker": {"env": [{"name": "GPUSTACK_MODEL_ARTIFACT_HTTPS_PROXY", "value": "http://proxy"}]},
     "modelManager": {"extraArgs": ["--log-level=debug"]},
 }
-# Here replacing is the purpose: the manual shows a user's whole list in place of the open default.
+# The manual shows a user's whole list of rules.
 REPLACED_ON_PURPOSE: Final = {"networkPolicy.workerIngress", "networkPolicy.egress"}
 PAGES: Final = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")))
 

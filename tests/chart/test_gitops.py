@@ -6,7 +6,7 @@ import subprocess
 import pytest
 import yaml
 
-from tests.chart.charts import CHART, NAMESPACE, RELEASE, VALUES, ours
+from tests.chart.charts import CHART, NAMESPACE, RELEASE, REPOSITORY, VALUES, ours
 from tests.clients import helm
 from tests.repository.test_recipes import examples, page
 
@@ -65,6 +65,7 @@ def test_the_page_deletes_every_hook_that_argo_cd_may_leave() -> None:
     A leftover hook would keep the right to patch every artifact.
     """
     command = [helm("4"), "template", RELEASE, str(CHART), "-n", NAMESPACE]
+    command.append(f"--set=image.repository={REPOSITORY},networkPolicy.allowAll=true")
     rendered = subprocess.check_output(command, text=True)  # noqa: S603 - helm and our own chart
     hooks = {
         (body["kind"].lower(), body["metadata"]["name"])

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from gpustack_delivery.api_types.resources import Json
-from tests.chart.charts import CHART, NAMESPACE, RELEASE
+from tests.chart.charts import CHART, NAMESPACE, RELEASE, with_image
 from tests.clients import helm
 from tests.repository.tree import ROOT
 
@@ -24,7 +24,7 @@ _CONNECTIONS: Final = {
     for clients, server, ports in re.findall(r"(?m)^\| (.+?) \| (.+?) \| ([\d, ]+) \|", _PAGE)
     for client, port in product(clients.split(", "), ports.split(", "))
 }
-_NARROW, _OWN_POLICIES, _MESH = map(yaml.safe_load, re.findall(r"(?s)```yaml\n(.*?)```", _PAGE))
+_OPEN, _NARROW, _MESH = map(yaml.safe_load, re.findall(r"(?s)```yaml\n(.*?)```", _PAGE))
 _MONITORED: Final = {"monitoring": {"podMonitor": {"enabled": True}}}
 _DENY_ALL: Final = {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}
 _WORKLOADS: Final = {"Deployment": "worker", "DaemonSet": "plugin", "Job": "uninstall Job"}
@@ -57,7 +57,8 @@ class Release:
     def __init__(self, values: Json, *existing: Json) -> None:
         command = [helm("4"), "install", RELEASE, str(CHART), "-n", NAMESPACE, "-f", "-"]
         command += ["--dry-run=client", "--kubeconfig=/dev/null", "--output=json"]
-        text = subprocess.check_output(command, input=json.dumps(values), text=True)  # noqa: S603
+        given = json.dumps(with_image(values))
+        text = subprocess.check_output(command, input=given, text=True)  # noqa: S603
         release = json.loads(text)
         objects = [one for one in yaml.safe_load_all(release["manifest"]) if one]
         hooks = [yaml.safe_load(hook["manifest"]) for hook in release["hooks"]]
@@ -146,14 +147,14 @@ def test_the_table_and_the_mesh_advice_cover_every_pod_and_port() -> None:
         assert set(map(int, exempt.split(","))) == ports
 
 
-@pytest.mark.parametrize("values", [{}, _NARROW], ids=["defaults", "narrowed"])
+@pytest.mark.parametrize("values", [_OPEN, _NARROW], ids=["open", "narrowed"])
 def test_default_deny_blocks_no_connection_of_the_table(values: Json) -> None:
     allowed = Release(values | _MONITORED, _DENY_ALL).allowed()
     assert _CONNECTIONS - allowed == set()
     assert {one for one in allowed if one[1] == "plugin"} <= _CONNECTIONS
     assert not [one for one in allowed if "neighbour" in one]
-    assert (("tenant", "worker", 9443) in allowed) == (not values)
-    assert (("plugin", "tenant", 443) in allowed) == (not values)
+    assert (("tenant", "worker", 9443) in allowed) == (values == _OPEN)
+    assert (("plugin", "tenant", 443) in allowed) == (values == _OPEN)
 
 
 def test_the_policies_follow_changed_ports() -> None:
@@ -162,7 +163,7 @@ def test_the_policies_follow_changed_ports() -> None:
         "publicApi": {"port": 8444},
         "modelManager": {"securePort": 7000, "port": 7001},
     }
-    release = Release(values | _MONITORED, _DENY_ALL)
+    release = Release(values | _OPEN | _MONITORED, _DENY_ALL)
     moved = {9443: 8443, 32444: 7000, 32445: 7001}
     for client, server, port in (*_CONNECTIONS, ("API server", "worker", 8444)):
         assert release.allows(client, server, moved.get(port, port)), (client, server, port)
@@ -182,15 +183,31 @@ def test_the_manuals_rule_admits_a_worker_on_the_hosts_network() -> None:
         assert not release.allows("worker", "plugin", 32445)
 
 
-def test_an_open_namespace_loses_no_connection_to_the_default_rules() -> None:
-    assert Release({}).allowed() == Release(_OWN_POLICIES).allowed()
+def test_an_open_namespace_loses_no_connection_to_the_open_rules() -> None:
+    assert Release({}).allowed() == Release(_OPEN).allowed()
+
+
+@pytest.mark.parametrize("directions", [["Ingress"], ["Egress"], ["Ingress", "Egress"]])
+def test_the_defaults_let_nobody_past_the_clusters_own_policy(directions: list[str]) -> None:
+    own = _DENY_ALL | {"policyTypes": directions}
+    release = Release({}, own)
+    with_the_chart = release.allowed()
+    release.policies = release.policies_after_uninstall = [own]
+    among_our_pods = {("worker", "plugin", 32444), ("plugin", "plugin", 32445)}
+    assert with_the_chart - release.allowed() <= among_our_pods
+
+
+def test_a_list_of_rules_narrows_only_its_own_direction() -> None:
+    egress = {"egress": _NARROW["networkPolicy"]["egress"]}
+    release = Release({"networkPolicy": _OPEN["networkPolicy"] | egress}, _DENY_ALL)
+    assert release.allows("tenant", "worker", 9443)
+    assert not release.allows("plugin", "tenant", 443)
 
 
 @pytest.mark.parametrize(
     ("values", "count"),
     [
-        (_OWN_POLICIES, 2),
-        ({"networkPolicy": None}, 2),  # as after --reuse-values from 0.3.0
+        ({}, 2),
         ({"modelManager": {"networkPolicy": {"enabled": False}}}, 0),
     ],
 )
@@ -200,11 +217,11 @@ def test_without_rules_at_most_the_plugins_ingress_has_policies(values: Json, co
         (one["podSelector"]["matchLabels"]["app.kubernetes.io/component"], one["policyTypes"])
         for one in release.policies + release.policies_after_uninstall
     ] == [("model-manager", ["Ingress"])] * count
-    assert "networkPolicy" not in release.notes
+    assert "networkPolicy.allowAll=true" in release.notes
 
 
 def test_the_notes_name_the_rules_that_allow_everything() -> None:
-    assert re.findall(r"networkPolicy\.(\w+) lets", Release({}).notes) == [
+    assert re.findall(r"set networkPolicy\.(\w+);", Release(_OPEN).notes) == [
         "egress",
         "workerIngress",
     ]

@@ -16,7 +16,7 @@ from conformance.demo.weights import generate_model
 from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
 from tests.cluster import control_plane, nodes
 from tests.cluster.config import CONTROL_PLANE, Config, ProgramFailed
-from tests.cluster.images import Image
+from tests.cluster.images import REPOSITORY, Image
 from tests.cluster.waiting import eventually
 
 NAMESPACE: Final = "gpustack-system"
@@ -165,7 +165,8 @@ def install(
     definitions = str(checkout / "chart" / "crds")
     cluster.kubectl("apply", "--server-side", "--force-conflicts", "-f", definitions)
     # `--set` would turn a tag that happens to have only digits into a number.
-    settings = [f"--set-string=image.tag={images[0].tag}", *(f"--set={value}" for value in values)]
+    image = f"--set-string=image.repository={REPOSITORY},image.tag={images[0].tag}"
+    settings = [image, *(f"--set={value}" for value in values)]
     where = ("-n", NAMESPACE, "--create-namespace")
     cluster.helm("upgrade", "--install", RELEASE, checkout / "chart", *where, *settings)
     for part in (

@@ -17,6 +17,7 @@ from gpustack_delivery.decisions.settings import WARMUP_IMAGE
 from tests.cluster import programs
 from tests.cluster.config import Config
 
+REPOSITORY: Final = "localhost/gpustack-delivery"
 PAUSE: Final = "localhost/pause:1"
 """containerd's sandbox image."""
 _KEPT: Final = 4
@@ -63,7 +64,7 @@ def build(config: Config, checkout: Path) -> list[Image]:
 
     The tag is derived from the image ID, so Helm rolls out every change.
     """
-    repository, others = _required_images(config, checkout)
+    others = _third_party_images(config, checkout)
     folder = config.downloads / "images"
     folder.mkdir(parents=True, exist_ok=True)
     python = _python_of(checkout)
@@ -74,7 +75,7 @@ def build(config: Config, checkout: Path) -> list[Image]:
         flags = ("--layers", f"--iidfile={id_file}", f"--build-arg=PYTHON={base}", *mounts)
         _buildah(config, "build", *flags, checkout, what="building the Dockerfile")
         image_id = id_file.read_text().strip().removeprefix("sha256:")
-    product = f"{repository}:{image_id[:12]}"
+    product = f"{REPOSITORY}:{image_id[:12]}"
     archive = folder / f"product-{image_id[:12]}.tar"
     if not archive.exists():
         _buildah(config, "tag", image_id, product)
@@ -98,14 +99,13 @@ _PIP: Final = ("/etc/ssl/certs", "/etc/pip.conf")
 """The host's pip configuration, mounted during the build."""
 
 
-def _required_images(config: Config, checkout: Path) -> tuple[str, list[str]]:
-    """Return the product's image repository and the third-party images that the chart needs."""
-    values = yaml.safe_load((checkout / "chart" / "values.yaml").read_text("utf-8"))
-    repository = str(values["image"]["repository"])
-    objects = yaml.safe_load_all(config.run("helm", "template", "x", checkout / "chart"))
+def _third_party_images(config: Config, checkout: Path) -> list[str]:
+    """Return the images besides the product's that the chart needs."""
+    own = f"--set=image.repository={REPOSITORY}"
+    objects = yaml.safe_load_all(config.run("helm", "template", "x", checkout / "chart", own))
     found = {image for one in objects if one for image in _images(one)}
-    others = sorted(image for image in found if not image.startswith(repository))
-    return repository, [*others, f"docker.io/{WARMUP_IMAGE.default}"]
+    others = sorted(image for image in found if not image.startswith(REPOSITORY))
+    return [*others, f"docker.io/{WARMUP_IMAGE.default}"]
 
 
 def _images(item: dict[str, Any]) -> list[str]:

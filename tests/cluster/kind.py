@@ -23,7 +23,7 @@ from tests.cluster.config import ClusterUnavailable, Config, ProgramFailed
 from tests.cluster.gpu_nodes import label_gpu_nodes
 from tests.cluster.waiting import eventually
 
-_REPOSITORY: Final = "docker.io/gpustack/gpustack-delivery"
+_REPOSITORY: Final = "localhost/gpustack-delivery"
 _CONTROL_PLANE: Final = "node-role.kubernetes.io/control-plane"
 _WORKERS: Final = 3
 """The number of worker nodes: one NVIDIA, one AMD, and one without accelerators."""
@@ -125,7 +125,7 @@ class KindCluster:
         nodes = json.loads(self._kubectl("get", "nodes", "--output=json"))["items"]
         scrapers = [{"ipBlock": {"cidr": cidr}} for cidr in api_server_addresses(nodes)]
         values = {
-            "image": {"tag": tag},
+            "image": {"repository": _REPOSITORY, "tag": tag},
             "worker": {"downloadConcurrency": 0},  # the suite expects the Settings' own defaults
             "modelManager": {"networkPolicy": {"scrapers": scrapers}},
         }

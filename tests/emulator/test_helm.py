@@ -66,9 +66,10 @@ def test_helm_installs_upgrades_rolls_back_and_uninstalls(
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    run("install", RELEASE, str(CHART), "--create-namespace")
+    image = "--set=image.repository=registry.example/gpustack-delivery"
+    run("install", RELEASE, str(CHART), image, "--create-namespace")
     before = _secure_port(cluster)
-    run("upgrade", RELEASE, str(CHART), "--set", "modelManager.securePort=9444")
+    run("upgrade", RELEASE, str(CHART), image, "--set", "modelManager.securePort=9444")
     assert _secure_port(cluster) == "9444"
     run("rollback", RELEASE, "1")
     assert _secure_port(cluster) == before

@@ -16,7 +16,7 @@ from typing import Final
 
 import pytest
 
-from conformance.embedded import CHART, RELEASE
+from conformance.embedded import CHART, RELEASE, WITH_AN_IMAGE
 from emulator.chart import render
 from gpustack_delivery.terminal import Parser, whole_number
 from spec_tests.assertions import expectation
@@ -126,7 +126,8 @@ class MutationRun:
 def _prepare_for_forks() -> None:
     """Do the slow setup once, so that the forks need not repeat it."""
     import_module("kubernetes.config.kube_config")  # the product imports it on first use
-    render(CHART, release=RELEASE, namespace="gpustack-system")  # caches the parsed templates
+    # This caches the parsed templates.
+    render(CHART, release=RELEASE, namespace="gpustack-system", values=WITH_AN_IMAGE)
     gc.freeze()  # a collection in a fork would copy every page of the collected suite
 
 

@@ -36,15 +36,8 @@ def test_nothing_installs_the_package_by_its_name() -> None:
     assert having(command + r"gpustack[-_]delivery(?![\w\[\],.-]*( @|\.whl))") == set()
 
 
-def test_only_the_released_default_names_an_image() -> None:
-    """Only the chart's defaults, notes and value reference name the unpublished Docker Hub image.
-
-    Users load their own build under that name, so it stays.
-    """
+def test_nothing_names_an_image_in_anothers_account() -> None:
+    """The chart knows the default of 0.6.0 only to refuse it."""
     found = having(r"docker\.io/gpustack/gpustack-delivery")
-    shown = {name for name in found if not name.startswith(("tests/", ".ci/"))}
-    assert shown == {
-        "chart/values.yaml",
-        "chart/templates/NOTES.txt",
-        "docs/reference/chart-values.md",
-    }
+    shown = {name for name in found if not name.startswith(("tests/", "CHANGELOG", "docs/upgrad"))}
+    assert shown == {"chart/templates/checks/values.yaml"}

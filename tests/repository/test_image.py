@@ -3,7 +3,7 @@
 import re
 import tomllib
 
-from tests.chart.charts import DEFAULTS, ours
+from tests.chart.charts import REPOSITORY, ours
 from tests.repository.tree import ROOT
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
@@ -63,12 +63,11 @@ def test_the_chart_runs_only_commands_that_the_image_has() -> None:
     entry = 'ENTRYPOINT ["gpustack-delivery"]'
     assert entry in (ROOT / "Dockerfile").read_text("utf-8")
     assert "gpustack-delivery" in PROJECT["scripts"]
-    repository = DEFAULTS["image"]["repository"]
     version = PROJECT["version"]
     commands = set()
     for item in ours({}).values():
         if item["kind"] in {"DaemonSet", "Deployment"}:
             main = item["spec"]["template"]["spec"]["containers"][0]
-            assert main["image"] == f"{repository}:{version}"
+            assert main["image"] == f"{REPOSITORY}:{version}"
             commands.add(main["args"][0])
     assert commands == {"model-manager", "worker"}

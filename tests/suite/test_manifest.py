@@ -33,7 +33,7 @@ OURS = ROOT / "conformance" / "gpustack-delivery.toml"
 HEAD = 'name = "other"\nversion = "1.2"\n'
 MINIMAL = HEAD + 'model-manager = ["plugin", "--node={node}"]\n'
 PLUGIN = 'model-manager = ["{python}", "{node}"]\n'
-CHART = f'objects = ["{ROOT / "chart"}"]\n'
+CHART = f'objects = ["{ROOT / "chart"}"]\nchart-values.image.repository = "a.example/b"\n'
 
 
 def written(folder: Path, text: str) -> Path:
@@ -218,7 +218,7 @@ def test_preflight_accepts_a_valid_manifest(tmp_path: Path) -> None:
         (PLUGIN + 'objects = ["list.yaml"]\n', "every document has apiVersion"),
         (PLUGIN + 'objects = ["broken.yaml"]\n', "objects: while parsing"),
         (PLUGIN + 'objects = ["folder"]\n', "objects: "),
-        (PLUGIN + CHART + "[chart-values.modelManager]\nnope = 1\n", "nope"),
+        (PLUGIN + CHART + "chart-values.modelManager.nope = 1\n", "nope"),
         (PLUGIN + CHART + '[environment]\n"A=B" = "1"\n', "'A=B' cannot be a variable"),
         (PLUGIN + CHART + '[environment]\nA = "\\u0000"\n', "'A' cannot be a variable"),
     ],

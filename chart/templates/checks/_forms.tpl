@@ -50,8 +50,7 @@ pool's go into every plugin's affinity, where Kubernetes up to 1.32 accepts an i
 {{- include "gpustack-delivery.mustBeText" . }}
 {{- else if regexMatch "\\.(nodeSelector\\.|matchLabels\\.|values\\[|value$|tag$)" $name }}
 {{- include "gpustack-delivery.mustBeString" . }}
-{{- else if and (regexMatch "\\.resources\\.(requests|limits)\\." $name) (regexMatch "^[0-9]" (toString $value)) }}
-{{- /* Anything else may be a placeholder that another tool replaces after rendering. */}}
+{{- else if regexMatch "\\.resources\\.(requests|limits)\\." $name }}
 {{- include "gpustack-delivery.mustMatch" (list $name $value "^ *\\+?[0-9.]+([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]+)? *$" "a Kubernetes quantity, such as 512Mi or 2Gi of memory, or 500m or 2 of CPU") }}
 {{- end }}
 {{- end }}

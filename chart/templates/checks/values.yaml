@@ -9,11 +9,12 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- end }}
 {{- end }}
 {{- end }}
-{{- include "gpustack-delivery.needs" (list "" .Values (list "image" "worker" "publicApi" "modelManager" "consumers" "volumeWebhook" "monitoring")) }}
+{{- include "gpustack-delivery.needs" (list "" .Values (list "image" "enabled" "priorityClassQuota" "worker" "publicApi" "modelManager" "networkPolicy" "consumers" "podWebhook" "volumeWebhook" "monitoring")) }}
 {{- include "gpustack-delivery.needs" (list "image." .Values.image (list "repository")) }}
-{{- include "gpustack-delivery.needs" (list "worker." .Values.worker (list "enabled" "webhookPort")) }}
+{{- include "gpustack-delivery.needs" (list "worker." .Values.worker (list "enabled" "webhookPort" "deliveryMode" "allSecrets" "createPods" "uninstallJob")) }}
 {{- include "gpustack-delivery.needs" (list "publicApi." .Values.publicApi (list "enabled" "port")) }}
 {{- include "gpustack-delivery.needs" (list "consumers." .Values.consumers (list "enabled")) }}
+{{- include "gpustack-delivery.needs" (list "podWebhook." .Values.podWebhook (list "claims" "preferWarmNodes")) }}
 {{- include "gpustack-delivery.needs" (list "volumeWebhook." .Values.volumeWebhook (list "enabled")) }}
 {{- include "gpustack-delivery.needs" (list "monitoring." .Values.monitoring (list "podMonitor" "rules" "dashboard")) }}
 {{- with .Values.modelManager }}
@@ -22,7 +23,7 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- include "gpustack-delivery.needs" (list "modelManager.networkPolicy." .networkPolicy (list "enabled")) }}
 {{- end }}
 {{- include "gpustack-delivery.checkForms" .Values }}
-{{- if eq (toString .Values.enabled) "false" }}
+{{- if not .Values.enabled }}
 {{- fail "enabled=false works only as the `condition` of a parent chart's dependency; here set worker.enabled or modelManager.enabled" }}
 {{- end }}
 {{- with (default (dict) .Values.global).imageRegistry }}
@@ -35,6 +36,13 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- $source := ternary "the release's name, or fullnameOverride in its place," "fullnameOverride" (empty .Values.fullnameOverride) }}
 {{- fail (printf "%s must make names of Services: at most 52 lowercase letters, digits and '-', a letter first; it is %q" $source $name) }}
 {{- end }}
+{{- if not .Values.image.repository }}
+{{- fail "image.repository is not set, and this chart has no default, because nobody publishes its image: build and push one as docs/installing.md says, and add --set image.repository=REGISTRY/gpustack-delivery" }}
+{{- end }}
+{{- /* `helm upgrade --reuse-values` carries over the default of 0.6.0, which would run a stranger's image with privileges. */}}
+{{- if and (eq .Values.image.repository "docker.io/gpustack/gpustack-delivery") (not (include "gpustack-delivery.publishedDigest" .)) }}
+{{- fail "image.repository has the default of 0.6.0, where this project publishes no image: add --set image.repository=REGISTRY/gpustack-delivery, or gpustack/gpustack-delivery if your nodes have your own build under that name" }}
+{{- end }}
 {{- if not (regexMatch "^([^/@\\s]+/)?[a-z0-9]([a-z0-9._/-]*[a-z0-9])?(@sha256)?$" .Values.image.repository) }}
 {{- fail (printf "image.repository is an image's name without tag and digest, such as registry.example/gpustack-delivery; those belong in image.tag, as TAG or TAG@sha256:DIGEST. It is %q" .Values.image.repository) }}
 {{- end }}
@@ -44,7 +52,7 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- if and .Values.volumeWebhook.enabled (not .Values.worker.enabled) }}
 {{- fail "volumeWebhook.enabled needs the worker, which answers the webhook: set worker.enabled=true, or volumeWebhook.enabled=false" }}
 {{- end }}
-{{- if and .Values.consumers.enabled (eq (toString .Values.worker.createPods) "false") }}
+{{- if and .Values.consumers.enabled (not .Values.worker.createPods) }}
 {{- fail "consumers.enabled needs the right to create Pods: set worker.createPods=true, or consumers.enabled=false" }}
 {{- end }}
 {{- if eq (int .Values.modelManager.securePort) (int .Values.modelManager.port) }}
@@ -53,7 +61,7 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- if and .Values.modelManager.startupTaint (not .Values.worker.enabled) }}
 {{- fail "modelManager.startupTaint needs the worker, which takes the taint away: set worker.enabled=true, or leave startupTaint empty" }}
 {{- end }}
-{{- if and (eq (default "Node" .Values.worker.deliveryMode) "Engine") (contains "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE" (toYaml .Values.worker.env)) }}
+{{- if and (eq .Values.worker.deliveryMode "Engine") (contains "GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE" (toYaml .Values.worker.env)) }}
 {{- fail "set worker.deliveryMode, or GPUSTACK_MODEL_ARTIFACT_DELIVERY_MODE in worker.env, and not both" }}
 {{- end }}
 {{- range .Values.modelManager.env }}
@@ -62,6 +70,25 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- end }}
 {{- if regexMatch "^MODEL_MANAGER_(KUBELET_DIR|CACHE_ROOT)$" .name }}
 {{- fail (printf "modelManager.env: %s does not move the plugin; set modelManager.kubeletDir or modelManager.rootPath" .name) }}
+{{- end }}
+{{- end }}
+{{- /* With these mistakes, traffic would go past the mirror or the limit that the administrator means to set. */}}
+{{- $seeds := dict "HF_ENDPOINT" "HUGGINGFACE_ENDPOINT" "MODELSCOPE_DOMAIN" "MODELSCOPE_ENDPOINT" "AWS_ENDPOINT_URL" "S3_ENDPOINTS" "AWS_ENDPOINT_URL_S3" "S3_ENDPOINTS" "AWS_ENDPOINT_URL_STS" "S3_ENDPOINTS" "REQUESTS_CA_BUNDLE" "CA_BUNDLE" "CURL_CA_BUNDLE" "CA_BUNDLE" "AWS_CA_BUNDLE" "CA_BUNDLE" }}
+{{- range $part := list "worker" "modelManager" }}
+{{- range (get $.Values $part).env }}
+{{- if hasKey $seeds .name }}
+{{- fail (printf "%s.env: %s has no effect on deliveries; remove it, and put GPUSTACK_MODEL_ARTIFACT_%s into worker.env, as docs/reference/settings.md describes" $part .name (get $seeds .name)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- range $key, $_ := .Values.global }}
+{{- if and (ne $key "imageRegistry") (regexMatch "(?i)^images?[-_]?regist[a-z]{0,4}$" $key) (not $.Values.global.imageRegistry) }}
+{{- fail (printf "global.%s has no effect, so images would come from their own registries; set global.imageRegistry" $key) }}
+{{- end }}
+{{- end }}
+{{- range $key, $given := .Values.networkPolicy }}
+{{- if and $given (ne (toJson $given) "[{}]") (not $.Values.modelManager.networkPolicy.enabled) }}
+{{- fail (printf "networkPolicy.%s has no effect while modelManager.networkPolicy.enabled is false; remove one of them" $key) }}
 {{- end }}
 {{- end }}
 {{- range .Values.worker.extraArgs }}

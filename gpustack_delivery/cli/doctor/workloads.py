@@ -115,7 +115,8 @@ def _how_to_open(pod_spec: Json, port_name: str) -> str:
     )
     if not pod_spec.get("hostNetwork"):
         remedy += (
-            ", NetworkPolicies (the chart's value networkPolicy.workerIngress) and any service "
+            ", NetworkPolicies (in a namespace that denies traffic by default, set the chart's "
+            "value networkPolicy.allowAll or networkPolicy.workerIngress) and any service "
             "mesh, as docs/network.md describes; if the control plane has no route to Pods, set "
             "worker.hostNetwork=true"
         )

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from conformance.embedded import CHART
+from conformance.embedded import CHART, WITH_AN_IMAGE
 from emulator.chart import render
 from emulator.client import Client
 from emulator.contracts import ADMIN
@@ -90,7 +90,7 @@ def _users(nodes: list[str]) -> list[str]:
 
 
 def _add_plugins(client: Client, nodes: list[str]) -> None:
-    objects = render(CHART, release=RELEASE, namespace=NAMESPACE)
+    objects = render(CHART, release=RELEASE, namespace=NAMESPACE, values=WITH_AN_IMAGE)
     daemon_set = client.create(next(one for one in objects if one["kind"] == "DaemonSet"))
     status = {"observedGeneration": 1, "desiredNumberScheduled": len(nodes)}
     client.update_status(daemon_set | {"status": daemon_set["status"] | status})

@@ -10,7 +10,7 @@ import base64
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Self
 
-from conformance.embedded import CHART
+from conformance.embedded import CHART, WITH_AN_IMAGE
 from emulator.chart import render
 from emulator.cluster import Cluster
 from emulator.hubs import HuggingFaceHub
@@ -180,7 +180,7 @@ def _object(kind: str, name: str, spec: Json, namespace: str = "") -> Json:
 def _installed() -> Iterator[Json]:
     """Yield the chart objects that the worker needs."""
     yield {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}
-    for found in render(CHART, release=RELEASE, namespace=NAMESPACE):
+    for found in render(CHART, release=RELEASE, namespace=NAMESPACE, values=WITH_AN_IMAGE):
         if found["kind"] not in _OMITTED_KINDS:
             if "webhooks" in found:
                 found["webhooks"] = [

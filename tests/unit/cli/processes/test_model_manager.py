@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from conformance.embedded import CHART
+from conformance.embedded import CHART, WITH_AN_IMAGE
 from emulator.chart import render
 from emulator.k8s_wire import plugins_pb2
 from emulator.plugin_calls import REGISTRATION, method
@@ -94,7 +94,7 @@ def test_the_charts_environment_sets_the_default_directories(
     """Commands in the plugin's container need neither --cache-root nor --kubelet-dir."""
     values = {"rootPath": "/data/models", "kubeletDir": "/var/lib/k0s/kubelet"}
     objects = render(
-        CHART, release="r", namespace="n", values={"modelManager": values}, kubernetes="1.30"
+        CHART, release="r", namespace="n", values={"modelManager": values, **WITH_AN_IMAGE}
     )
     (daemon_set,) = (found for found in objects if found["kind"] == "DaemonSet")
     for variable in daemon_set["spec"]["template"]["spec"]["containers"][0]["env"]:
