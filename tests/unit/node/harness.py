@@ -16,6 +16,7 @@ from gpustack_delivery.api_types.resources import (
     CONFIG_MAPS,
     EVENTS,
     MODEL_ARTIFACTS,
+    MODEL_GRANTS,
     NODE_MODEL_STORES,
     Json,
 )
@@ -105,7 +106,8 @@ class NodeHarness:
         Readiness implies neither.
         """
         plugin = self.plugin
-        informers = (plugin._artifacts, plugin._reporter._stores, plugin._reporter._bundles)
+        reporter = plugin._reporter
+        informers = (plugin._artifacts, plugin._gate.grants, reporter._stores, reporter._bundles)
         has_spec = self.kube.find(NODE_MODEL_STORES, NODE) is not None
         unapplied = has_spec and plugin._configuration.problem == NOT_CONFIGURED
         return all(informer._watch for informer in informers) and not unapplied
@@ -195,6 +197,12 @@ class NodeHarness:
         )
         eventually(lambda: self.kube.watchers_idle, "the plugin's watch event")
         return digest
+
+    def add_granted(self, name: str = "qwen", *, files: dict[str, bytes] = FILES) -> str:
+        """Create an artifact that has only an `expectedDigest`, and its ModelGrant."""
+        spec = {"namespace": "team-a", "manifestDigest": manifest_of(files).digest}
+        self.kube.put(MODEL_GRANTS, {"metadata": {"name": name}, "spec": spec})
+        return self.add_artifact(name, files=files, revision="")
 
     def target(self, pod: str = "u1") -> Path:
         """Return the mount path of a Pod's volume, and create its parent folder as kubelet does."""

@@ -37,7 +37,7 @@ def test_an_artifact_that_gains_a_commit_skips_its_backoff_even_after_a_restart(
     node: NodeHarness,
 ) -> None:
     """A download that failed with only an `expectedDigest` is retried once the hub resolves it."""
-    digest = node.add_artifact(revision="")
+    digest = node.add_granted()
     node.start()
     fail(node, digest)
     node.restart()
@@ -50,7 +50,7 @@ def test_an_artifact_that_gains_a_commit_skips_its_backoff_even_after_a_restart(
 def test_an_earlier_releases_backoff_applies_to_all_sources_unless_only_peers_failed(
     node: NodeHarness, commit: str, code: str
 ) -> None:
-    digest = node.add_artifact(revision=commit)
+    digest = node.add_artifact() if commit else node.add_granted()
     node.hub.listing_error = DOWN
     node.start()
     fail(node, digest)

@@ -52,7 +52,7 @@ def test_trees_are_mounted_without_any_hub(
     assert run("export", node, tmp_path / medium) == 0
     assert run("import", offline, tmp_path / medium) == 0
     for name, digest, files in zip(("one", "two"), digests, (FILES, OTHER), strict=True):
-        assert offline.add_artifact(name, files=files, revision="") == digest
+        assert offline.add_granted(name, files=files) == digest
         assert offline.publish(digest, name, name=name) == ("OK", "")
         tree = offline.tree(digest)
         assert read_files(tree) == files
@@ -158,7 +158,7 @@ def test_a_truncated_archive_imports_its_complete_trees(
     first, second = capsys.readouterr().out.splitlines()
     assert first == f"{digests[0]}: imported"
     assert second.startswith(f"{digests[1]}: not imported, 1 of its files are missing")
-    offline.add_artifact("two", files=OTHER, revision="")
+    offline.add_granted("two", files=OTHER)
     assert offline.publish(digests[1], name="two")[0] == "ABORTED"
     archive.write_bytes(content)
     assert run("import", offline, archive) == 0
@@ -183,7 +183,7 @@ def test_a_damaged_tree_in_an_export_is_refused_and_the_other_is_imported(
         (damaged / "manifest.json").write_text('{"entries": []}')
     assert run("import", offline, tmp_path / "m") == 1
     for name, digest, files in zip(("one", "two"), digests, (FILES, OTHER), strict=True):
-        offline.add_artifact(name, files=files, revision="")
+        offline.add_granted(name, files=files)
         expected = "OK" if name == "one" else "ABORTED"
         assert offline.publish(digest, name, name=name)[0] == expected
 

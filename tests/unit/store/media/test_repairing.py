@@ -47,7 +47,7 @@ def imported(node, folder, files=FILES):
 
     The reporter thread is then stopped, so only commands and mounts change the cache.
     """
-    digest = node.add_artifact(files=files, revision="")
+    digest = node.add_granted(files=files)
     node.start()
     assert run(node, "import", write_export(folder, files)) == 0
     eventually(lambda: node.model(digest).get("state") == "Ready", "the status, at the same time")

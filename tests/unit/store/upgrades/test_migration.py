@@ -174,7 +174,6 @@ def test_a_disk_that_takes_no_writes_stops_neither_the_start_nor_a_mount(tmp_pat
 
 def test_a_waiting_import_is_published_when_the_disk_has_room_again(node):
     unpack(node.cache)
-    node.add_artifact(revision="")
     node.disk.fail_sync = lambda path: path.name in {"marker.tmp", "published"}
     node.start()
     assert not node.tree(WAITING).exists()
