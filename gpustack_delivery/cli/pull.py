@@ -61,9 +61,8 @@ from gpustack_delivery.store.media.plain_folders import (
     copy_if_matching,
     fill_folder,
     fill_medium,
-    recall,
-    remember,
 )
+from gpustack_delivery.store.media.pull_records import recall, remember
 from gpustack_delivery.store.workers import Workers
 from gpustack_delivery.terminal import add_output_argument, non_empty, progress_bar, whole_number
 
@@ -96,7 +95,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="copy the files of DIR that match the source, instead of downloading them; with "
         "--medium, the default is FOLDER. If DIR has the --expected-digest, no hub is needed",
     )
-    add("--overwrite", action="store_true", help="replace files of FOLDER that differ")
+    add(
+        "--overwrite",
+        action="store_true",
+        help="replace files of FOLDER that differ, and delete what another model's pull left",
+    )
     add("--expected-digest", type=_digest, metavar="DIGEST", help="download nothing else")
     add(
         "--concurrency",
@@ -137,10 +140,10 @@ def run(args: argparse.Namespace) -> int:
             waiting = partial(download.show, Stage.WAITING, "waiting for another pull")
             fill = partial(download.fill, manifest)
             filler = Filler(workers, fill, waiting, request, args.overwrite)
-            if args.medium:
-                fill_medium(folder, manifest, filler)
-            else:
-                fill_folder(folder, manifest, filler)
+            if args.medium and commit is None:
+                # Once FOLDER holds part of an export, it no longer hashes to the digest.
+                remember(folder, request, "", manifest, workers)
+            (fill_medium if args.medium else fill_folder)(folder, manifest, filler)
             if commit and (args.expected_digest or _names_commit(args.source, commit)):
                 remember(folder, request, commit, manifest, workers)
             download.show(Stage.READY, download.summary(manifest))
@@ -223,7 +226,7 @@ def _choose_files(
     if known:
         commit, manifest = known
         if digest == manifest.digest or (not digest and _names_commit(args.source, commit)):
-            return known
+            return commit or None, manifest
     try:
         revision, manifest = source.listing(digest)
     except DeliveryError as error:

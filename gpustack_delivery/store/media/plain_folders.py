@@ -5,17 +5,15 @@ downloaded into the subfolder `.pull-<hex>`, which is on the same filesystem, an
 place once all of them are verified. An interrupted or repeated run thus fetches only what is
 missing. A complete folder needs no write access. `folder_lock` admits one writing run at a time.
 
-A request is the text that identifies what the user asked for. Without `overwrite`, a run replaces
-or deletes only the unfinished downloads of the same request or the same digest. Each unfinished
-download is therefore marked with its request, so that a later run can take it over even if the
-requested branch has moved to another commit.
+A request is the text that identifies what the user asked for. Without `overwrite`, a run deletes
+only its request's leftovers, and the unfinished downloads of the same request or the same digest.
+Each unfinished download is therefore marked with its request, so that a later run can take it over
+even if the requested branch has moved to another commit.
 """
 
 import errno
-import hashlib
 import os
 import re
-import secrets
 import shutil
 import stat
 import tempfile
@@ -23,10 +21,9 @@ import unicodedata
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
-
-import msgspec
 
 from gpustack_delivery.api_types.manifest import Folders, Manifest, ManifestEntry
 from gpustack_delivery.errors import ConfigurationError, HostError
@@ -37,12 +34,14 @@ from gpustack_delivery.host.platforms import UNSUPPORTED
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.store.checks.comparing import compare
-from gpustack_delivery.store.files import missing_folders, read_record, set_mode, try_delete_tree
+from gpustack_delivery.store.files import missing_folders, set_mode, try_delete_tree
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.layout import hex_of
-from gpustack_delivery.store.markers import encode_listing, manifest_of, read_listing
+from gpustack_delivery.store.markers import encode_listing, read_listing
 from gpustack_delivery.store.media.folder_lock import LOCK, lock_folder
 from gpustack_delivery.store.media.format import LISTING
+from gpustack_delivery.store.media.leftovers import Leftovers
+from gpustack_delivery.store.media.pull_records import key_of, record_of
 from gpustack_delivery.store.workers import Workers
 
 _UNFINISHED: Final = re.compile(r"\.pull-[0-9a-f]{64}(-\d+)?")
@@ -72,24 +71,37 @@ class Filler:
     @property
     def note(self) -> str:
         """Return the name of the empty file that marks a download with what the user asked for."""
-        return f"{_REQUESTED}{_key_of(self.request)}"
+        return f"{_REQUESTED}{key_of(self.request)}"
 
 
 def fill_folder(folder: Path, manifest: Manifest, filler: Filler) -> None:
-    """Download a manifest's missing files into a folder, and leave its other files alone.
+    """Download a manifest's missing files into a folder, and delete its `leftovers`.
 
     Raises:
-        ConfigurationError: a file in the folder would have to be replaced.
+        ConfigurationError: a file in the folder is in the way.
         HostError, AttemptError, OSError: the download failed. The next run resumes it.
     """
-    workers = filler.workers
     present = _PresentFiles(folder, manifest, filler.workers)
+    leftovers = Leftovers(folder, manifest, filler.request, present.has, filler.overwrite)
+    make_way = partial(leftovers.make_way, disk=filler.workers.disk)
+    _fill(present, filler, leftovers.find, make_way)
+
+
+def _fill(
+    present: _PresentFiles,
+    filler: Filler,
+    leftovers: Callable[[], set[str]] = set,
+    make_way: Callable[[list[ManifestEntry]], None] = lambda _: None,
+) -> None:
+    """Complete a folder. An export's tree has one digest for good, and so has no leftovers."""
+    folder, manifest, workers = present.folder, present.manifest, filler.workers
     if LOCK in manifest.by_path:
         raise ConfigurationError(f"the model contains the lock file of a pull: add --ignore {LOCK}")
-    if not present.missing():
-        with suppress(OSError):  # the folder is read-only, or in use
+    if not (present.missing() or leftovers()):
+        with suppress(OSError, HostError):  # the folder is read-only, or in use
             if _own_unfinished(folder, manifest, filler) or exists(folder / LOCK):
                 with lock_folder(folder, workers.clock, None):
+                    make_way([])
                     _delete_unfinished(folder, manifest, filler)
         return
     _make_durably(folder, workers.disk)
@@ -97,12 +109,14 @@ def fill_folder(folder: Path, manifest: Manifest, filler: Filler) -> None:
         missing = present.missing()
         if missing:
             _check_distinct_names(folder, manifest)
-            _check_places(folder, missing, overwrite=filler.overwrite)
+            _check_places(folder, missing, leftovers(), overwrite=filler.overwrite)
             work = _work_folder(folder, manifest, filler)
             with Ingest(work, Manifest.of(missing), workers) as ingest:
                 _check_space(work, ingest, workers)
                 filler.fill(ingest)
                 sealed = ingest.seal(published_at=workers.clock.now())
+        make_way(missing)
+        if missing:
             _move_files(sealed.directory / "tree", missing, folder, filler, file_mode)
         _delete_unfinished(folder, manifest, filler)
 
@@ -114,13 +128,13 @@ def fill_medium(medium: Path, manifest: Manifest, filler: Filler) -> None:
         _make_durably(medium, filler.workers.disk)
         _take_over(top, manifest, filler)
         _mark(top, filler)
-    fill_folder(top / "tree", manifest, filler)
+    _fill(_PresentFiles(top / "tree", manifest, filler.workers), filler)
     for note in _notes(top):
         note.unlink(missing_ok=True)
     try:
         if read_listing(top, manifest.digest) is None:
-            listing = encode_listing(manifest)
-            _write(top / LISTING, listing, filler.workers, overwrite=filler.overwrite)
+            with lock_folder(top / "tree", filler.workers.clock, filler.waiting):
+                _write(top / LISTING, encode_listing(manifest), filler)
             filler.workers.disk.sync_directory(medium)
     except FileExistsError:
         if read_listing(top, manifest.digest) is None:  # else another pull was quicker
@@ -144,42 +158,22 @@ def copy_if_matching(path: Path, entry: ManifestEntry, ingest: Ingest, hashing: 
         ingest.copy(entry, file.readinto)
 
 
-def remember(folder: Path, request: str, commit: str, manifest: Manifest, workers: Workers) -> None:
-    """Save in a folder the commit and manifest that a `pull` resolved to, ignoring errors."""
-    record = msgspec.json.decode(encode_listing(manifest)) | {"revision": commit}
-    with suppress(OSError, HostError):
-        if recall(folder, request) != (commit, manifest):
-            content = msgspec.json.encode(record)
-            _write(_record_of(folder, request), content, workers, overwrite=True)
-
-
-def recall(folder: Path, request: str) -> tuple[str, Manifest] | None:
-    """Return the commit and manifest that the same `pull` last saved in this folder, or None."""
-    record = read_record(_record_of(folder, request)) or {}
-    manifest = manifest_of(record, str(record.get("digest")))
-    if manifest is None:
-        return None
-    return (str(record.get("revision", "")), manifest)
-
-
-def _key_of(request: str) -> str:
-    return hashlib.sha256(os.fsencode(request)).hexdigest()
-
-
-def _record_of(folder: Path, request: str) -> Path:
-    return folder / f".pull-{_key_of(request)[:16]}.json"
-
-
-def _write(path: Path, content: bytes, workers: Workers, *, overwrite: bool) -> None:
-    """Write a small file atomically and durably, even if other processes write it too."""
-    temporary = path.with_name(f".pull-{secrets.token_hex(8)}.json")
+def _write(path: Path, content: bytes, filler: Filler) -> None:
+    """Write a small file atomically and durably. The caller holds the lock."""
+    temporary = _temporary(path, filler)
     try:
+        temporary.unlink(missing_ok=True)
         temporary.write_bytes(content)
-        workers.disk.sync_file(temporary)
-        _rename(temporary, path, overwrite=overwrite)
+        filler.workers.disk.sync_file(temporary)
+        _rename(temporary, path, overwrite=filler.overwrite)
     finally:
         temporary.unlink(missing_ok=True)
-    workers.disk.sync_directory(path.parent)
+    filler.workers.disk.sync_directory(path.parent)
+
+
+def _temporary(path: Path, filler: Filler) -> Path:
+    """Return a name beside a file. It is not random, so the next run removes a killed run's."""
+    return record_of(path.parent, filler.request).with_suffix(".copy")
 
 
 def _rename(source: Path, destination: Path, *, overwrite: bool) -> None:
@@ -208,20 +202,21 @@ class _PresentFiles:
     """Finds the files that a folder lacks. A file is hashed again only if it has changed."""
 
     def __init__(self, folder: Path, manifest: Manifest, workers: Workers) -> None:
-        self._folder = folder
-        self._entries = manifest.entries
+        self.folder = folder
+        self.manifest = manifest
         self._hashing = workers.hashing
         self._right: dict[tuple[object, ...], bool] = {}
 
     def missing(self) -> list[ManifestEntry]:
-        there = in_parallel(self._is_right, self._entries, threads=_THREADS)
-        return [entry for entry, found in zip(self._entries, there, strict=True) if not found]
+        entries = self.manifest.entries
+        there = in_parallel(self.has, entries, threads=_THREADS)
+        return [entry for entry, found in zip(entries, there, strict=True) if not found]
 
-    def _is_right(self, entry: ManifestEntry) -> bool:
-        path = self._folder / entry.path
+    def has(self, entry: ManifestEntry) -> bool:
+        path = self.folder / entry.path
         with suppress(OSError):
             info = path.lstat()
-            version = entry.path, info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
+            version = entry, info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
             if version not in self._right:
                 self._right[version] = compare(path, entry, self._hashing).intact
             return self._right[version]
@@ -325,19 +320,30 @@ def _are_same_name(folder: Path, first: str, second: str) -> bool:
         return lexists(Path(scratch, second))
 
 
-def _check_places(folder: Path, missing: list[ManifestEntry], *, overwrite: bool) -> None:
+def _check_places(
+    folder: Path, missing: list[ManifestEntry], leftovers: set[str], *, overwrite: bool
+) -> None:
     """Refuse before the download if existing files or folders are in the way of the model's."""
     for name in _parents(missing):
-        if lexists(folder / name) and not is_dir(folder / name):
+        if name not in leftovers and lexists(folder / name) and not is_dir(folder / name):
             raise ConfigurationError(f"{folder} has a file {name!r} where the model has a folder")
     for entry in missing:
         name = entry.path
         if not lexists(folder / name):
             continue
         if stat.S_ISDIR((folder / name).lstat().st_mode):
+            if _has_only(folder, name, leftovers):
+                continue
             raise ConfigurationError(f"{folder} has a folder {name!r} where the model has a file")
         if not overwrite:
             raise _occupied(folder, name)
+
+
+def _has_only(folder: Path, name: str, leftovers: set[str]) -> bool:
+    """Return whether a subfolder will go with the leftovers."""
+    inside = {str(one.relative_to(folder)) for one in glob(folder / name, "**/*")}
+    going = leftovers | {str(above) for path in leftovers for above in Path(path).parents}
+    return name in going and inside <= going
 
 
 def _occupied(folder: Path, name: str) -> ConfigurationError:
@@ -403,8 +409,7 @@ def _move(source: Path, destination: Path, entry: ManifestEntry, filler: Filler)
 
 def _copy(source: Path, destination: Path, entry: ManifestEntry, filler: Filler) -> None:
     """Copy a file to another filesystem, verify the copy, and rename it into place."""
-    # The name is not random, so that the next run removes what a killed run has left.
-    temporary = destination.with_name(f".pull-{_key_of(filler.request)[:16]}.copy")
+    temporary = _temporary(destination, filler)
     try:
         temporary.unlink(missing_ok=True)  # it may be a hard link to the previously copied file
         shutil.copyfile(source, temporary)

@@ -84,7 +84,9 @@ def imitate(filesystem, monkeypatch):
 
 
 def files():
-    found = (path for path in Path("out").rglob("*") if path.is_file())
+    """Return the folder's files, without the records of `pull`."""
+    found = {path for path in Path("out").rglob("*") if path.is_file()}
+    found -= set(Path("out").glob(".pull-*.json"))
     return {str(path.relative_to("out")): path.read_bytes() for path in found}
 
 
@@ -229,7 +231,7 @@ def test_a_pull_of_other_files_leaves_an_unfinished_pull_alone(hub, other, flags
         assert main(["pull", *flags, other[0], "out", *other[1:]]) == 0
     assert pull(*flags) == 0
     assert asked(hub, "a.safetensors") == 1
-    assert not list(Path("out").rglob(".*"))
+    assert {path.suffix for path in Path("out").rglob(".*")} <= {".json"}
 
 
 def test_an_unfinished_pull_is_no_part_of_a_folders_digest(hub, capsys):

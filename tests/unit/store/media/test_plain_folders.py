@@ -22,6 +22,7 @@ from gpustack_delivery.store.media.plain_folders import (
     fill_folder,
     fill_medium,
 )
+from gpustack_delivery.store.media.pull_records import record_of
 from tests.unit.node.harness import read_files
 from tests.unit.store.ingesting import CHECKPOINT, HASHING, Folder, noise
 
@@ -41,6 +42,12 @@ def pull(model, fill=fill_folder, meanwhile=lambda: None):
         meanwhile()
 
     fill(model.path, model.manifest, Filler(model.workers, download, Mock(), "a", overwrite=False))
+
+
+def pulled(model):
+    found = read_files(model.path)
+    del found[record_of(model.path, "a").name]
+    return found
 
 
 def work_folder(model):
@@ -67,18 +74,18 @@ def test_another_users_unfinished_pull_is_not_written_to(model, monkeypatch):
     seen = []
     pull(model, meanwhile=lambda: seen.append(list(work_folder(model).iterdir())))
     assert seen == [[]]
-    assert read_files(model.path) == FILES
+    assert pulled(model) == FILES
 
 
 def test_a_filesystem_that_tells_no_usage_is_written(model):
     model.disk.fail_usage = True
     pull(model)
-    assert read_files(model.path) == FILES
+    assert pulled(model) == FILES
 
 
 def test_a_right_file_that_appears_during_the_download_is_accepted(model):
     pull(model, meanwhile=lambda: (model.path / "a").write_bytes(FILES["a"]))
-    assert read_files(model.path) == FILES
+    assert pulled(model) == FILES
 
 
 def test_another_pull_may_write_the_same_listing_first(model, monkeypatch):
@@ -99,7 +106,11 @@ def test_a_wrong_copy_on_another_disk_never_gets_the_files_name(model, monkeypat
     monkeypatch.setattr(shutil, "copyfile", lambda _, target: Path(target).write_bytes(b"wrong"))
     with pytest.raises(HostError, match=r"the copy of 'a' in .* is wrong"):
         pull(model)
-    assert set(model.path.iterdir()) == {model.path / "d", work_folder(model)}
+    assert set(model.path.iterdir()) == {
+        model.path / "d",
+        work_folder(model),
+        record_of(model.path, "a"),
+    }
 
 
 def test_a_users_file_that_differs_costs_no_downloaded_bytes(tmp_path):

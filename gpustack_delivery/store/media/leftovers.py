@@ -1,0 +1,140 @@
+"""Keeps the files of an earlier model from being loaded in place of those that `pull` brings.
+
+A *leftover* is a file that an earlier pull wrote, that still has the content written then, and that
+the new model lacks. Only such a file is ever deleted. An earlier pull that shares no path with the
+new one, and no folder with weights, has no leftovers: the two are parts of one whole.
+
+Any other file may be the user's. If loaders would take it for the model's weights, `pull` fails.
+"""
+
+import posixpath
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
+from gpustack_delivery.errors import ConfigurationError
+from gpustack_delivery.host.paths import glob, lexists
+from gpustack_delivery.ports import Disk
+from gpustack_delivery.store.media.pull_records import Pulled, read_pulls, record_of, save_pull
+
+_SAFE: Final = ".safetensors"
+_WEIGHTS: Final = (_SAFE, ".bin", ".pt", ".pth", ".ckpt", ".gguf", ".onnx", ".h5", ".msgpack")
+# The names that transformers, diffusers, PEFT and vLLM look for when they are given a folder.
+_LOADED: Final = re.compile(
+    r"((diffusion_)?(pytorch_)?model|adapter_model|consolidated|.*-\d+-of-\d+)"
+    r"\.(safetensors|bin)(\.index\.json)?"
+)
+_SHOWN: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Leftovers:
+    """The leftovers of a folder for one request.
+
+    Args:
+        has: returns whether the folder has a file with exactly this content.
+        overwrite: whether the leftovers of other requests may be deleted too.
+    """
+
+    folder: Path
+    manifest: Manifest
+    request: str
+    has: Callable[[ManifestEntry], bool]
+    overwrite: bool
+
+    def find(self) -> set[str]:
+        """Return the paths to delete.
+
+        Raises:
+            ConfigurationError: a file can neither stay nor be deleted.
+        """
+        own = record_of(self.folder, self.request)
+        claims = _claims(self.manifest.by_path)
+        found: set[str] = set()
+        of_others: set[str] = set()
+        for record, pulled in read_pulls(self.folder).items():
+            if record == own or claims & _claims(pulled.asked):
+                left = (one.path for one in pulled.written if self._is_leftover(one))
+                (found if record == own else of_others).update(left)
+        rivals = set(self._rivals()) - found - of_others
+        if rivals:
+            raise ConfigurationError(
+                f"{self.folder} has {_some(rivals)}, which loaders may take for this model's "
+                "weights, and which may be yours: move that away, or name an empty folder"
+            )
+        if of_others - found and not self.overwrite:
+            raise ConfigurationError(
+                f"{self.folder} has {_some(of_others - found)} from another pull, which this one "
+                "does not ask for: name an empty folder, or add --overwrite to delete that"
+            )
+        return found | of_others
+
+    def make_way(self, coming: Iterable[ManifestEntry], disk: Disk) -> None:
+        """Delete the leftovers, and record the files that are about to be moved into the folder.
+
+        A file is in a record for as long as it may be in the folder, so a kill loses track of none.
+        The caller holds the folder's lock.
+        """
+        deleted = self.find()
+        for path in sorted(deleted):
+            self._delete(path, disk)
+        own = record_of(self.folder, self.request)
+        pulls = read_pulls(self.folder)
+        for record, before in ({own: Pulled()} | pulls).items():
+            written = frozenset(one for one in before.written if one.path not in deleted)
+            after = replace(before, written=written)
+            if record == own:
+                kept = filter(self.has, written)
+                after = Pulled(frozenset(self.manifest.by_path), frozenset((*kept, *coming)))
+            if after != before:
+                save_pull(record, after, disk)
+
+    def _is_leftover(self, entry: ManifestEntry) -> bool:
+        return (
+            entry.path not in self.manifest.by_path
+            and self.has(entry)
+            and self._is_extra(entry.path)
+        )
+
+    def _is_extra(self, path: str) -> bool:
+        """Return False if the filesystem takes a path for one of the model's, as macOS may."""
+        folded = path.casefold()
+        twins = (self.folder / one for one in self.manifest.by_path if one.casefold() == folded)
+        return not any(lexists(twin) and twin.samefile(self.folder / path) for twin in twins)
+
+    def _rivals(self) -> Iterator[str]:
+        """Yield the files beside the model's weights that loaders may prefer to them."""
+        weights = [path for path in self.manifest.by_path if path.endswith(_WEIGHTS)]
+        safe = {posixpath.dirname(path) for path in weights if path.endswith(_SAFE)}
+        for above in {posixpath.dirname(path) for path in weights}:
+            for file in glob(self.folder / above, "*"):
+                path = posixpath.join(above, file.name)
+                if path in self.manifest.by_path or not _LOADED.fullmatch(file.name):
+                    continue
+                # Loaders prefer safetensors to pickles.
+                if (_SAFE in file.name or above not in safe) and self._is_extra(path):
+                    yield path
+
+    def _delete(self, path: str, disk: Disk) -> None:
+        (self.folder / path).unlink()
+        above = (self.folder / path).parent
+        with suppress(OSError):  # the first folder that is not empty ends this
+            while above != self.folder:
+                above.rmdir()
+                above = above.parent
+        disk.sync_directory(above)
+
+
+def _claims(paths: Iterable[str]) -> set[str]:
+    """Return these paths, and `FOLDER/` for each folder in which they have weights."""
+    found = set(paths)
+    return found | {f"{posixpath.dirname(path)}/" for path in found if path.endswith(_WEIGHTS)}
+
+
+def _some(paths: set[str]) -> str:
+    names = ", ".join(map(repr, sorted(paths)[:_SHOWN]))
+    return names if len(paths) <= _SHOWN else f"{names} and {len(paths) - _SHOWN} more"
