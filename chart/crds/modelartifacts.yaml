@@ -51,6 +51,9 @@ spec:
                 source:
                   type: object
                   description: Where the files come from; exactly one member must be set.
+                  # A rollback must not erase a later release's kind of source. The webhook refuses
+                  # unknown members of a new artifact.
+                  x-kubernetes-preserve-unknown-fields: true
                   properties:
                     huggingFace:
                       type: object
