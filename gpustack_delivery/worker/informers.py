@@ -49,7 +49,7 @@ from gpustack_delivery.api_types.sources.roles import RoleSecret
 from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
 from gpustack_delivery.api_types.wire import optional_time
 from gpustack_delivery.decisions.pods.client_home import AT_HOME_LABEL, SuspectPod
-from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
+from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL, models_of
 from gpustack_delivery.decisions.pods.pulling import (
     PULL_EARLY_LABEL,
     PULL_POD_LABEL,
@@ -58,7 +58,7 @@ from gpustack_delivery.decisions.pods.pulling import (
 )
 from gpustack_delivery.decisions.pods.rendering import Taint, WarmUpPod
 from gpustack_delivery.decisions.pods.restarting import PodNeeds
-from gpustack_delivery.decisions.pods.status import has_ended
+from gpustack_delivery.decisions.pods.status import condition, has_ended
 from gpustack_delivery.kube.informer import Informer, ListWatcher
 from gpustack_delivery.kube.optional import OptionalKinds
 from gpustack_delivery.ports import Clock, Kube, ListSelection
@@ -127,11 +127,15 @@ class ConsumerPod:
 
     metadata: Metadata
     ended: bool
+    ready: bool
+    models: Mapping[str, str]
 
     @classmethod
     def from_wire(cls, body: Mapping[str, Any]) -> ConsumerPod:
-        """Read a Pod's metadata, and whether it has finished."""
-        return cls(Metadata.from_wire(body), has_ended(body))
+        """Read a Pod's metadata, its state, and the models that it mounts."""
+        ready = condition(body, "Ready").get("status") == "True"
+        models = models_of(body.get("spec") or {})
+        return cls(Metadata.from_wire(body), has_ended(body), ready, models)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ A Pod with a remote artifact is labelled to have its images pulled during the do
 import copy
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ClaimSource, ImageSource, ModelArtifact
@@ -97,6 +98,31 @@ def mounted(artifact: ModelArtifact, name: str) -> Json:
         case ImageSource(reference=reference):
             return {"name": name, "image": {"reference": reference, "pullPolicy": "IfNotPresent"}}
     return volume(artifact, name)
+
+
+def models_of(spec: Json) -> dict[str, str]:
+    """Return, by volume name, a text that identifies the files that a Pod's spec mounts there."""
+    containers = spec.get("containers") or [{}]
+    paths = {one["name"]: one.get("subPath", "") for one in containers[0].get("volumeMounts") or ()}
+    found = {}
+    for one in spec.get("volumes") or ():
+        match one:
+            case {"csi": {"volumeAttributes": {"manifestDigest": digest}}}:
+                found[one["name"]] = digest
+            case {"persistentVolumeClaim": {"claimName": claim}}:
+                found[one["name"]] = str(PurePosixPath(claim, paths.get(one["name"], "")))
+            case {"image": {"reference": reference}}:
+                found[one["name"]] = reference
+    return found
+
+
+def has_other_model(models: Mapping[str, str], use: MountedArtifact) -> bool:
+    """Return whether a Pod with these `models_of` mounts other files than an artifact has now."""
+    spec = {
+        "volumes": [mounted(use.artifact, use.name)],
+        "containers": [{"volumeMounts": [_mount(use)]}],
+    }
+    return use.name in models and models[use.name] != models_of(spec).get(use.name)
 
 
 def render(

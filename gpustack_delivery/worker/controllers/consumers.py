@@ -4,6 +4,9 @@ A deployment has `replicas` Pods for each of its roles, and a finished Pod is re
 has one Pod, which is never replaced. A Pod is rendered once, when its artifacts are resolved:
 changed templates apply only to later Pods, as in a ReplicaSet. A role or an instance without
 containers runs nothing.
+
+A Pod is *outdated* if its owner's artifact now has other files: the reference has changed, or the
+artifact was created again. A deployment replaces such Pods. An event says so while there is one.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -26,6 +29,7 @@ from gpustack_delivery.decisions.entitlement import is_entitled
 from gpustack_delivery.decisions.pods.consuming import (
     MountedArtifact,
     PodOwner,
+    has_other_model,
     render,
     template_problem,
 )
@@ -46,6 +50,16 @@ from gpustack_delivery.worker.informers import ConsumerPod
 _THREADS: Final = 2
 _VOLUME: Final = "model"
 _RETRY_SECONDS: Final = 5.0
+_REMIND_SECONDS: Final = 1800.0  # an event lasts for an hour
+_OTHER_MODEL: Final = "OtherModel"
+_REPLACING: Final = (
+    "some Pods have another model than the ModelArtifact {}; they are replaced one at a time, "
+    "whenever all Pods are ready"
+)
+_KEEPING: Final = "the Pod has another model than the ModelArtifact {}; delete the Pod to switch"
+_MIXED: Final = (
+    "the Pods have different models, and stay so until the ModelArtifact {} can be mounted"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,16 +123,15 @@ class Consumers(Reconciler):
         for name, pod in pods.items():
             ended = plan.is_deployment and pod.ended
             if (name not in plan.templates or ended) and not pod.metadata.terminating:
-                with suppress(NotFoundError, ConflictError):  # already deleted or replaced
-                    self._kube.delete(PODS, name, pod.metadata.namespace, uid=pod.metadata.uid)
+                self._delete(pod)
+        requeue = self._replace_outdated(plan, pods)
         missing = plan.templates.keys() - pods.keys()
         if not missing:
-            return None
+            return requeue
         mounts = self._mounts(plan)
         if mounts is None:
-            return None  # requeued when the artifact changes
+            return requeue  # also requeued when the artifact changes
         hostnames = self._hostnames(mounts)
-        requeue = None
         for name in sorted(missing):
             body = render(plan.owner, name, plan.templates[name], mounts, hostnames)
             try:
@@ -130,6 +143,46 @@ class Consumers(Reconciler):
                 self._warn(plan.owner, "FailedCreate", message)
                 raise
         return requeue
+
+    def _replace_outdated(self, plan: _Plan, pods: Mapping[str, ConsumerPod]) -> float | None:
+        """Report outdated Pods and delete a deployment's; return when to report them again.
+
+        A Pod that serves is deleted only while all others do, so a model that does not start costs
+        one replica.
+        """
+        kept = [
+            pod for name, pod in sorted(pods.items()) if name in plan.templates and not pod.ended
+        ]
+        requeue = None
+        for each in plan.volumes:
+            artifact = self._informers.artifacts.get(
+                each.artifact_name, plan.owner.metadata.namespace
+            )
+            if artifact is None or not (
+                artifact.status.is_resolved and is_entitled(artifact.status)
+            ):
+                if len({pod.models[each.name] for pod in kept if each.name in pod.models}) > 1:
+                    self._warn(plan.owner, _OTHER_MODEL, _MIXED.format(each.artifact_name))
+                    requeue = _REMIND_SECONDS
+                continue
+            use = MountedArtifact(each.name, each.mount_path, artifact)
+            outdated = [pod for pod in kept if has_other_model(pod.models, use)]
+            if not outdated:
+                continue
+            requeue = _REMIND_SECONDS
+            message = _REPLACING if plan.is_deployment else _KEEPING
+            self._warn(plan.owner, _OTHER_MODEL, message.format(each.artifact_name))
+            if plan.is_deployment:
+                serving = sum(pod.ready and not pod.metadata.terminating for pod in kept)
+                idle = [pod for pod in outdated if not (pod.ready or pod.metadata.terminating)]
+                for pod in outdated[:1] if serving == len(plan.templates) else idle:
+                    self._delete(pod)
+        return requeue
+
+    def _delete(self, pod: ConsumerPod) -> None:
+        metadata = pod.metadata
+        with suppress(NotFoundError, ConflictError):  # already deleted or replaced
+            self._kube.delete(PODS, metadata.name, metadata.namespace, uid=metadata.uid)
 
     def _warn(self, owner: PodOwner, reason: str, message: str) -> None:
         self._events.record(owner.resource, owner.metadata, WARNING, reason, message)
@@ -214,11 +267,12 @@ def _first_problem(templates: Sequence[Json]) -> str | None:
     return None
 
 
-def _resolution(artifact: ModelArtifact) -> tuple[bool, str]:
-    """Return whether an artifact is resolved, and the message of its Resolved condition."""
-    resolved = find(artifact.status.conditions, RESOLVED)
+def _resolution(artifact: ModelArtifact) -> tuple[object, ...]:
+    """Return what Pods depend on in an artifact, and the message of its Resolved condition."""
+    status = artifact.status
+    resolved = find(status.conditions, RESOLVED)
     message = resolved.message if resolved else ""
-    return artifact.status.is_resolved, message
+    return artifact.metadata.uid, status.is_resolved, is_entitled(status), message
 
 
 def _has_containers(template: Mapping[str, Any]) -> bool:
