@@ -82,8 +82,7 @@ def test_no_spec_that_could_select_other_files_is_admitted(
         source = {kind.value: SOURCES[kind.value]}
         assert "set allowPatterns" in answer(source), kind
         assert answer(source, allowPatterns=PATTERNS) == "", kind
-        pinned = answer(source, allowPatterns=PATTERNS, expectedDigest=DIGEST)
-        assert "name a commit" in pinned if kind.is_model_hub else pinned == "", kind
+        assert answer(source, allowPatterns=PATTERNS, expectedDigest=DIGEST) == "", kind
     for whole in (
         {"persistentVolumeClaim": {"claimName": "weights"}},
         {"image": {"reference": f"registry.example/weights@{DIGEST}"}},

@@ -106,6 +106,33 @@ def test_a_hub_outage_gives_no_other_namespace_a_private_model(
     installation.until(lambda: not any(unrestartable(installation).values()), "none counts")
 
 
+def test_a_fallback_mounts_no_file_that_its_patterns_leave_out(installation: Installation) -> None:
+    """The first node has the model in its cache, and the second gets it from the first."""
+    client = installation.cluster.client
+    digest = installation.resolved("own", "team-a")
+    for name, ignored in (("narrow", min(FILES)), ("whole", "*.absent")):
+        spec = {"source": MODEL_SCOPE, "expectedDigest": digest, "ignorePatterns": [ignored]}
+        create(installation, "ModelArtifact", name, "team-a", spec=spec)
+
+    def artifact(name: str) -> ModelArtifact:
+        return ModelArtifact.from_wire(client.get(API, "ModelArtifact", name, namespace="team-a"))
+
+    def refused() -> set[str]:
+        events = client.list("v1", "Event", namespace="team-a")
+        return {one["involvedObject"]["name"] for one in events if "leave out" in one["message"]}
+
+    installation.until(
+        lambda: artifact("narrow").status.digest and artifact("whole").status.digest, "both", 10
+    )
+    for node in ("node-a", "node-b"):
+        mount = {"name": "model", "mountPath": "/model"}
+        container = {"name": "main", "image": "x", "volumeMounts": [mount]}
+        pod = {"nodeName": node, "containers": [container], "volumes": [volume(artifact("narrow"))]}
+        create(installation, "Pod", node, "team-a", spec=pod)
+    installation.until(lambda: refused() == {"node-a", "node-b"}, "both mounts are refused", 10)
+    assert installation.mounted("fitting", "whole", "team-a", "node-b") == FILES
+
+
 def test_a_revoked_namespace_does_not_get_its_model_back_by_its_digest(
     installation: Installation,
 ) -> None:

@@ -94,25 +94,31 @@ def test_a_fallback_is_degraded_while_no_node_has_a_copy() -> None:
 
 
 @pytest.mark.parametrize("keeps", [False, True])
-@pytest.mark.parametrize(
-    ("answer", "reason"),
-    [(DENIED, "AccessDenied"), (replace(LISTING, manifest_digest=OTHER), "DigestMismatch")],
-)
-def test_no_response_of_the_hub_revokes_a_fallback(
-    answer: Outcome, reason: str, *, keeps: bool
-) -> None:
-    """An artifact that fell back to its `expectedDigest` stays resolved if the hub disagrees.
-
-    A denial or another digest only makes it Degraded, so an air-gapped cluster that gets a mirror
-    keeps running.
-    """
+def test_a_refusal_does_not_revoke_a_fallback(*, keeps: bool) -> None:
+    """It only becomes Degraded, so an air-gapped cluster that gets a mirror keeps running."""
     lifecycle = fallen_back(ready=1)
     lifecycle.keeps_refused = keeps
     before = lifecycle.resolved
-    assert [ask(lifecycle, answer) for _ in range(3)] == [120, 600, 600]
+    assert [ask(lifecycle, DENIED) for _ in range(3)] == [120, 600, 600]
     count(lifecycle, ready=2)
-    assert lifecycle.condition_summary == f"True/Resolved True/{reason}"
+    assert lifecycle.condition_summary == "True/Resolved True/AccessDenied"
     assert lifecycle.resolved == before
+    ask(lifecycle, LISTING)
+    assert lifecycle.condition_summary == HEALTHY
+
+
+@pytest.mark.parametrize("fell_back", [False, True])
+def test_another_digest_revokes_until_the_hub_lists_the_expected_one(*, fell_back: bool) -> None:
+    lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
+    if fell_back:
+        lifecycle = fallen_back(ready=1)
+    lifecycle.conclude(replace(LISTING, manifest_digest=OTHER))
+    assert lifecycle.condition_summary == "False/DigestMismatch True/DigestMismatch"
+    no_secret = StepFailure(ResolutionReason.SECRET_NOT_FOUND, "there is no such Secret")
+    for failure in (DOWN, DOWN, DOWN, DENIED, no_secret, DOWN, DOWN, DOWN):
+        ask(lifecycle, failure)
+        count(lifecycle, ready=1)
+        assert lifecycle.condition_summary == f"False/DigestMismatch True/{failure.reason}"
     ask(lifecycle, LISTING)
     assert lifecycle.condition_summary == HEALTHY
 
