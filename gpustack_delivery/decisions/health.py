@@ -2,7 +2,7 @@
 
 A node is *available* if Pods can be expected to mount the models that it reports. Only `judge_node`
 decides that, so placement, artifacts' statuses, progress, prefetches, `models`, `doctor` and the
-metrics all agree. `tests/repository/test_one_judge.py` lists every reader of a node's models.
+metrics all agree.
 """
 
 from collections.abc import Collection, Mapping
@@ -21,6 +21,7 @@ from gpustack_delivery.api_types.node_store import (
     ModelState,
     NodeModelStore,
     OutageRecord,
+    ReportedModels,
 )
 from gpustack_delivery.api_types.plugin_pods import PluginPod
 from gpustack_delivery.decisions.node.reporting import is_list_full, reports_cache_failure
@@ -71,6 +72,10 @@ class NodeHealth:
     available_until: float = field(default=inf, compare=False)
     since: float | None = field(default=None, compare=False)
     list_full: bool = field(default=False, compare=False)
+
+    def believed(self, reported: ReportedModels) -> tuple[ModelEntry, ...]:
+        """Return the models that this node has reported, or none if it is unavailable."""
+        return reported.possibly_stale if self.available else ()
 
     @property
     def trouble(self) -> str | None:
@@ -197,9 +202,10 @@ def mountable_models(store: NodeModelStore) -> list[ModelEntry]:
     conditions = store.status.conditions
     damaged = find(conditions, MODELS_DAMAGED)
     works = holds(conditions, READY) and not (damaged and damaged.status == UNKNOWN)
-    if not (works and judge_node(NodeEvidence(store), now=inf).available):
+    if not works:
         return []
-    return [entry for entry in store.status.models if entry.state is ModelState.READY]
+    models = judge_node(NodeEvidence(store), now=inf).believed(store.status.models)
+    return [entry for entry in models if entry.state is ModelState.READY]
 
 
 def judge_nodes(

@@ -233,7 +233,7 @@ def _copies_by_digest(
     for store in stores:
         node = store.metadata.name
         pins = set(store.spec.pinned)
-        for entry in store.status.models:
+        for entry in store.status.models.possibly_stale:
             pinned = entry.digest in pins
             kept = entry.digest in store.spec.kept
             copies[entry.digest].append(NodeCopy(node, entry, pinned, node in out_of_service, kept))

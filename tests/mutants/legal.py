@@ -4,6 +4,7 @@ import math
 from dataclasses import replace
 from typing import Any
 
+from gpustack_delivery.api_types.node_store import ReportedModels
 from gpustack_delivery.decisions.node import capacity, reporting
 from gpustack_delivery.download import choosing, origin, plan
 from tests.mutants.seams import Mutant, Overridden, Patch, do_nothing, keeps, wrapping
@@ -72,7 +73,8 @@ def fetches_one_file_at_a_time(patch: Patch) -> None:
 def lists_models_by_digest(original: Any, facts: Any, stored: Any, *, now: float) -> Any:
     """Allowed variant: sort status.models by digest, since it is a map."""
     status = original(facts, stored, now=now)
-    return replace(status, models=tuple(sorted(status.models, key=lambda entry: entry.digest)))
+    entries = sorted(status.models.possibly_stale, key=lambda entry: entry.digest)
+    return replace(status, models=ReportedModels(tuple(entries)))
 
 
 @keeps("NS-GC-10")

@@ -91,7 +91,7 @@ def writes_stored_bytes_at_once(original: Any, status: Any) -> Any:
 @wrapping(reporting, "_without_progress")
 def holds_used_percent_back_during_a_download(original: Any, status: Any) -> Any:
     found = original(status)
-    if any(entry.state is ModelState.DOWNLOADING for entry in status.models):
+    if any(entry.state is ModelState.DOWNLOADING for entry in status.models.possibly_stale):
         return replace(found, capacity=replace(found.capacity, used_percent=0))
     return found
 

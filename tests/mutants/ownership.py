@@ -73,7 +73,7 @@ def keeps_stores_without_the_csi_driver(patch: Patch) -> None:
 @breaks("OP-UNI-01")
 @wrapping(NodeStores, "_remove")
 def deletes_only_empty_stores(original: Any, self: Any, stored: Any, why: str) -> None:
-    if stored is not None and not stored.status.models:
+    if stored is not None and not stored.status.models.possibly_stale:
         original(self, stored, why)
 
 

@@ -116,7 +116,7 @@ class ClusterObjects:
         store = self.stores.get(node)
         if store is None:
             return None
-        for entry in store.status.models:
+        for entry in store.status.models.possibly_stale:
             if entry.digest == digest:
                 return entry
         return None

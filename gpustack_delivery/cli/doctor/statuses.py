@@ -100,7 +100,7 @@ def _kept_note(objects: ClusterObjects) -> str:
     kept = [
         (name, entry.size_bytes)
         for name, store in objects.stores.items()
-        for entry in store.status.models
+        for entry in store.status.models.possibly_stale
         if entry.digest in store.spec.kept
     ]
     if not kept:
@@ -230,7 +230,7 @@ def _failed_downloads(objects: ClusterObjects, now: float) -> Iterator[NoticeErr
     """
     found: dict[str, dict[str, None]] = {}
     for name, store in objects.stores.items():
-        for model in store.status.models:
+        for model in store.status.models.possibly_stale:
             if (
                 model.state is ModelState.FAILED
                 and now - (model.retry_time or now) < _ALERT_SECONDS

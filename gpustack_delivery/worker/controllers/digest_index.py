@@ -17,7 +17,7 @@ type Listener = Callable[[str, ModelEntry | None, ModelEntry | None], None]
 class DigestIndex:
     """An index of the models that nodes report, by digest; create it before the informers start.
 
-    `_lock` guards `_entries`. Listeners are called without it, so they may call `entries`.
+    `_lock` guards `_entries`. Listeners are called without it, so they may read the index.
     """
 
     def __init__(self, informers: Informers) -> None:
@@ -26,8 +26,8 @@ class DigestIndex:
         self._listeners: list[Listener] = []
         informers.node_stores.subscribe(self._changed)
 
-    def entries(self, digest: str) -> dict[str, ModelEntry]:
-        """Return what each node's NodeModelStore reports about a digest, by node name."""
+    def possibly_stale(self, digest: str) -> dict[str, ModelEntry]:
+        """Return what each node last reported about a digest, even one that is out of service."""
         with self._lock:
             return dict(self._entries.get(digest, {}))
 
@@ -64,4 +64,4 @@ class DigestIndex:
 def _by_digest(store: NodeModelStore | None) -> dict[str, ModelEntry]:
     if store is None:
         return {}
-    return {entry.digest: entry for entry in store.status.models}
+    return {entry.digest: entry for entry in store.status.models.possibly_stale}

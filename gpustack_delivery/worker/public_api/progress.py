@@ -134,7 +134,7 @@ class ProgressApi:
         return {
             node: entry
             for (_, node), store in self._stores.items().items()
-            for entry in store.status.models
+            for entry in store.status.models.possibly_stale
             if entry.digest == digest and self.is_available(node)
         }
 

@@ -8,6 +8,7 @@ from gpustack_delivery.api_types.node_store import (
     ModelState,
     NodeStoreSpec,
     NodeStoreStatus,
+    ReportedModels,
 )
 from gpustack_delivery.api_types.prefetch import PrefetchStatus
 from gpustack_delivery.api_types.resources import Json
@@ -27,7 +28,7 @@ ENTRY = {"digest": "d", "state": "Ready"}
 )
 def test_an_odd_member_counts_as_absent(odd: Json) -> None:
     status = NodeStoreStatus.from_wire({"models": [ENTRY | odd], "capacity": None})
-    assert status == NodeStoreStatus(models=(ModelEntry("d", ModelState.READY),))
+    assert status == NodeStoreStatus(models=ReportedModels((ModelEntry("d", ModelState.READY),)))
 
 
 def test_an_odd_item_does_not_hide_the_others() -> None:

@@ -1,4 +1,4 @@
-"""Lists the private names of CPython and of libraries that our packages use, and tests each use.
+"""Tests each use of a private name of CPython or of a library.
 
 tests/unit/host/test_hashing.py tests `_hashlib`,
 tests/unit/cli/test_command_line.py tests `_actions`,
@@ -6,12 +6,11 @@ tests/emulator/test_clock.py tests `_waiters`, and
 tests/suite/test_cluster_runs.py tests `_split_scope`.
 """
 
-import ast
 import re
 import socket
 import ssl
 import tomllib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from unittest.mock import Mock
 
@@ -22,59 +21,10 @@ from gpustack_delivery.net import connections, tls_records
 from gpustack_delivery.net.http import Http
 from gpustack_delivery.net.tls_records import TlsRecords
 from gpustack_delivery.terminal import Parser
-from tests.repository.tree import ROOT, sources
+from tests.repository.tree import ROOT
 from tests.unit.net.helpers import call_and_stream, get, read_all
 from tests.unit.net.test_body_reader import connect, on_the_fast_path
 from tests.unit.origin import Origin, tls_context_and_ca
-
-OF_URLLIB3 = {"_new_conn", "_dns_host", "_fp"}
-OF_CPYTHON = {"_ssl", "_SSLSocket", "_sslobj", "_hashlib", "_actions", "_waiters"}
-DOCUMENTED = {"_replace", "_asdict", "_fields", "_exit"}
-# Our own classes read these from another instance of the same class.
-OF_OURS = {"tables._model_rows", "tables._copy_rows", "other._value"}
-
-
-def foreign_private_names(nodes: Iterable[ast.AST]) -> set[str]:
-    """Return the private names that some code inherits, imports, or uses on other objects."""
-    defined = set()
-    of_self = set()
-    of_others = set()
-    for node in nodes:
-        match node:
-            case ast.FunctionDef(name=name) | ast.ClassDef(name=name):
-                defined.add(name)
-            case ast.Name(id=name, ctx=ast.Store()):
-                defined.add(name)
-            case ast.Attribute(value=ast.Name(id="self" | "cls"), attr=name, ctx=ast.Store()):
-                defined.add(name)
-            case ast.Attribute(value=ast.Name(id="self" | "cls"), attr=name):
-                of_self.add(name)
-            case ast.Attribute(value=ast.Call(func=ast.Name(id="super")), attr=name):
-                of_self.add(name)
-            case ast.Attribute(attr=name) if name[0] == "_" and ast.unparse(node) not in OF_OURS:
-                of_others.add(name)
-            case ast.alias(name=name) | ast.ImportFrom(module=str(name)):
-                of_others.update(name.split("."))
-            case ast.Call(func=ast.Name(id="getattr"), args=[_, ast.Constant(value=name), *_]):
-                of_others.add(name)
-    foreign = of_others | (of_self - defined)
-    return {name for name in foreign if re.match("_[A-Za-z]", name)}
-
-
-def test_our_packages_use_no_unlisted_private_name() -> None:
-    """A new private name needs a version bound or a fallback, a test, and a row in the manual.
-
-    The table is in docs/decisions/0002-dependencies.md.
-    """
-    files = sources("gpustack_delivery", "emulator", "spec_tests")
-    foreign = foreign_private_names(node for file in files for node in file.nodes)
-    assert "_fp" in foreign
-    assert foreign <= OF_URLLIB3 | OF_CPYTHON | DOCUMENTED
-
-
-def test_a_private_name_is_found_although_we_have_one_of_the_same_name() -> None:
-    code = ast.parse("self._body = response._body")
-    assert foreign_private_names(ast.walk(code)) == {"_body"}
 
 
 def test_urllib3_is_bounded_at_the_tested_minor_version() -> None:

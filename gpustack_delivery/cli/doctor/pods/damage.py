@@ -78,7 +78,10 @@ def _is_unlisted(
     store = objects.stores.get(node)
     if store is None or judge_store(store).state is NodeState.NOT_REPORTING:
         return False  # the node's list of models is missing or stale
-    if len(store.status.models) >= MAX_MODELS or now - mounted_at(pod) <= GRACE_SECONDS:
+    if (
+        len(store.status.models.possibly_stale) >= MAX_MODELS
+        or now - mounted_at(pod) <= GRACE_SECONDS
+    ):
         return False  # it is truncated, or may not have this mount yet
     digests = filter(None, (_mounted_digest(objects, pod, volume) for volume in volumes))
     return not all(_is_intact(objects, node, digest) for digest in digests)

@@ -128,7 +128,7 @@ class Entitlements(Reconciler):
 
 def _copies_on(store: NodeModelStore, digest: str) -> Iterator[HeldCopy]:
     reported = store.status.formerly_open
-    for entry in store.status.models:
+    for entry in store.status.models.possibly_stale:
         if entry.digest == digest and entry.state is ModelState.READY:
             yield HeldCopy(entry.source, None if reported is None else digest in reported)
 

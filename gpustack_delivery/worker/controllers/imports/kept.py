@@ -50,7 +50,7 @@ class KeptCopies(Reconciler):
 
     def _node_changed(self, node: str) -> None:
         if store := self._informers.node_stores.get(node):
-            self._review(*(entry.digest for entry in store.status.models))
+            self._review(*(entry.digest for entry in store.status.models.possibly_stale))
 
     def _review(self, *digests: str) -> None:
         self._controller.enqueue_all(("", one) for one in digests if self._is_import(one))
@@ -84,7 +84,7 @@ class KeptCopies(Reconciler):
     def _holders(self, digest: str) -> dict[str, Holder]:
         return {
             node: Holder(_is_imported(entry), self._nodes.health(node).available)
-            for node, entry in self._index.entries(digest).items()
+            for node, entry in self._index.possibly_stale(digest).items()
             if entry.state is ModelState.READY
         }
 
@@ -95,7 +95,7 @@ def _named(_key: Key, artifact: ModelArtifact) -> Iterator[str]:
 
 
 def _imported(_key: Key, store: NodeModelStore) -> Iterator[str]:
-    return (entry.digest for entry in store.status.models if _is_imported(entry))
+    return (entry.digest for entry in store.status.models.possibly_stale if _is_imported(entry))
 
 
 def _is_imported(entry: ModelEntry) -> bool:

@@ -171,7 +171,7 @@ class Shares(Reconciler):
         digest = allotment.entitled_digest(artifact)
         if not (artifact and artifact.status.resolved and digest):
             return allotment.Request(prefetch, binding, None, 0, targets, selected - targets)
-        entries = self._digest_index.entries(digest)
+        entries = self._digest_index.possibly_stale(digest)
         reported = max((entry.size_bytes for entry in entries.values()), default=0)
         stores = {node: informers.node_stores.get(node) for node in targets}
         return allotment.Request(

@@ -11,6 +11,7 @@ from gpustack_delivery.api_types.node_store import (
     ModelEntry,
     ModelState,
     NodeStoreStatus,
+    ReportedModels,
 )
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node.reporting import (
@@ -90,7 +91,7 @@ def test_a_failing_cache_is_not_ready() -> None:
 
 def test_last_use_is_truncated_to_the_hour_and_retry_to_the_second() -> None:
     models = facts(entry("a", last_used_time=7322.9, retry_time=61.7), entry("b"))
-    cut = content(models, (), now=NOW).models
+    cut = content(models, (), now=NOW).models.possibly_stale
     assert [(m.last_used_time, m.retry_time) for m in cut] == [(7200.0, 61.0), (None, None)]
 
 
@@ -102,14 +103,20 @@ def test_referenced_entries_come_first_then_the_recently_used_then_by_digest() -
         entry("a", referenced=True),
         entry("e", last_used_time=3600.0),
     )
-    assert [m.digest for m in content(models, (), now=NOW).models] == ["a", "b", "e", "c", "d"]
+    assert [m.digest for m in content(models, (), now=NOW).models.possibly_stale] == [
+        "a",
+        "b",
+        "e",
+        "c",
+        "d",
+    ]
 
 
 def test_a_long_list_is_cut_at_256_and_the_rest_is_counted() -> None:
     many = [entry(f"{n:04}") for n in range(300)]
     status = content(facts(*many, entry("zz", referenced=True)), (), now=NOW)
-    assert len(status.models) == 256
-    assert status.models[0].digest == "zz"
+    assert len(status.models.possibly_stale) == 256
+    assert status.models.possibly_stale[0].digest == "zz"
     assert message(status).startswith("45 more models")
 
 
@@ -135,7 +142,7 @@ def test_every_failure_reason_has_a_description(reason: FailureReason) -> None:
 def running(received: int, stored: int = 0, size: int = 1000) -> NodeStoreStatus:
     """Return a status with one running download."""
     download = entry("a", ModelState.DOWNLOADING, size_bytes=size, downloaded_bytes=received)
-    return NodeStoreStatus(1, Capacity(10_000, stored, 40), (entry("b"), download))
+    return NodeStoreStatus(1, Capacity(10_000, stored, 40), ReportedModels((entry("b"), download)))
 
 
 @pytest.mark.parametrize(
@@ -238,7 +245,7 @@ def test_a_full_list_keeps_mounted_and_pinned_models_before_recent_ones() -> Non
     pins = [entry("old", last_used_time=3600.0), entry("coming", ModelState.DOWNLOADING)]
     mounted = entry("mounted", referenced=True)
     status = content(facts(*recent, *pins, mounted, pinned={"old", "coming"}), (), now=NOW)
-    digests = [one.digest for one in status.models]
+    digests = [one.digest for one in status.models.possibly_stale]
     assert len(digests) == 256
     assert [digests[0], *digests[-2:]] == ["mounted", "old", "coming"]
     assert message(status) == "3 more models are on the node than this list holds"
