@@ -9,7 +9,7 @@ import urllib3
 from requests.adapters import HTTPAdapter
 
 from gpustack_delivery.net.connections import use_tracked_connections
-from gpustack_delivery.net.pinning import PinnedPools
+from gpustack_delivery.net.pinning import is_fingerprint
 from gpustack_delivery.net.transport import proxy_headers
 
 _POOLS: Final = 16
@@ -53,6 +53,28 @@ class _SessionAdapter(HTTPAdapter):
         conn.cert_reqs = self._context.verify_mode
 
 
+class _PinnedPools(urllib3.PoolManager):
+    """Connection pools that send a request only to a server with the certificate of its URL.
+
+    urllib3 compares the certificate as part of connecting, before it sends anything. It keeps a
+    pool for each fingerprint, so a connection is never reused for another.
+    """
+
+    def urlopen(  # type: ignore[override]  # as urllib3's own does
+        self, method: str, url: str, **options: Any
+    ) -> urllib3.BaseHTTPResponse:
+        """Send one request.
+
+        Raises:
+            ssl.SSLError: the URL is not pinned, as a redirect's never is.
+        """
+        parts = urllib3.util.parse_url(url)
+        if parts.scheme != "https" or not is_fingerprint(parts.auth):
+            raise ssl.SSLError("the URL names no certificate")
+        pool = self.connection_from_url(url, {"assert_fingerprint": parts.auth})
+        return pool.urlopen(method, parts.request_uri, **options)
+
+
 def new_pool_manager(
     proxy: str | None, context: ssl.SSLContext, *, pinned: bool = False
 ) -> urllib3.PoolManager:
@@ -62,7 +84,7 @@ def new_pool_manager(
     """
     options: Any = {"num_pools": _POOLS, "maxsize": _CONNECTIONS, "ssl_context": context}
     if pinned:
-        return use_tracked_connections(PinnedPools(**options))
+        return use_tracked_connections(_PinnedPools(**options))
     if not proxy:
         return use_tracked_connections(urllib3.PoolManager(**options))
     options.update(proxy_headers=proxy_headers(proxy), proxy_ssl_context=context)
