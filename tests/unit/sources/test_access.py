@@ -8,10 +8,12 @@ from typing import Any
 import pytest
 import responses
 
+from emulator.clock import ManualClock
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.errors import SourceError
 from gpustack_delivery.net.http import Http
+from gpustack_delivery.net.rate_limits import RateLimits
 from gpustack_delivery.net.transport import TooSlowError
 from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
@@ -162,3 +164,15 @@ def test_a_mirror_that_fetches_the_file_first_gets_longer_than_other_requests() 
             hub.resolve(NAME, "main", None)
         assert isinstance(raised.value.__cause__, TooSlowError)
         hub.prove(NAME, COMMIT, [ManifestEntry("model.bin", 7, "")], None)
+
+
+def test_no_file_is_asked_for_while_the_rate_limit_is_used_up(web: responses.RequestsMock) -> None:
+    with closing(Http(environment={}, rate_limits=RateLimits(ManualClock()))) as http:
+        hub = HuggingFace(HUB, http)
+        last = {"Location": "https://cdn.example/signed", "RateLimit": '"resolvers";r=0;t=99'}
+        web.get(hub.file_url(NAME, COMMIT, FILES[3]), status=302, headers=last)
+        for _ in range(3):
+            with pytest.raises(SourceError) as raised:
+                hub.prove(NAME, COMMIT, FILES, TOKEN)
+            assert (raised.value.reason, raised.value.pause_seconds) == (UNAVAILABLE, 100)
+    assert len(web.calls) == 1
