@@ -203,7 +203,7 @@ def walk(schema: Json, value: Any, path: FieldPath = ()) -> Iterator[tuple[Field
             yield from walk(extra, value[name], (*path, name))
     if "items" in schema and value:
         yield from walk(schema["items"], value[0], (*path, 0))
-    if schema.get("x-kubernetes-preserve-unknown-fields"):
+    if schema.get("x-kubernetes-preserve-unknown-fields") and "properties" not in schema:
         yield from walk_schemaless(value, path)
 
 

@@ -12,13 +12,15 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.errors import ConfigurationError
-from gpustack_delivery.host.paths import glob, lexists
+from gpustack_delivery.host.paths import exists, glob, is_dir
 from gpustack_delivery.ports import Disk
+from gpustack_delivery.store.files import missing_folders
 from gpustack_delivery.store.media.pull_records import Pulled, read_pulls, record_of, save_pull
 
 _SAFE: Final = ".safetensors"
@@ -31,7 +33,7 @@ _LOADED: Final = re.compile(
 _SHOWN: Final = 3
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Leftovers:
     """The leftovers of a folder for one request.
 
@@ -94,17 +96,32 @@ class Leftovers:
                 save_pull(record, after, disk)
 
     def _is_leftover(self, entry: ManifestEntry) -> bool:
+        path = entry.path
+        if path in self.manifest.by_path:
+            return False
+        if self.has(entry):
+            return self._is_extra(path)
+        # A run that was killed after deleting the file has left its empty folders.
+        above = self._existing(path)
         return (
-            entry.path not in self.manifest.by_path
-            and self.has(entry)
-            and self._is_extra(entry.path)
+            above not in {self.folder, self.folder / path}
+            and is_dir(above)
+            and not glob(above, "*")
         )
+
+    def _existing(self, path: str) -> Path:
+        """Return a path in the folder, or the nearest of its parents that exists."""
+        missing = missing_folders(self.folder / path)
+        return missing[0].parent if missing else self.folder / path
+
+    @cached_property
+    def _by_folded_path(self) -> dict[str, Path]:
+        return {path.casefold(): self.folder / path for path in self.manifest.by_path}
 
     def _is_extra(self, path: str) -> bool:
         """Return False if the filesystem takes a path for one of the model's, as macOS may."""
-        folded = path.casefold()
-        twins = (self.folder / one for one in self.manifest.by_path if one.casefold() == folded)
-        return not any(lexists(twin) and twin.samefile(self.folder / path) for twin in twins)
+        twin = self._by_folded_path.get(path.casefold())
+        return not (twin and exists(twin) and twin.samefile(self.folder / path))
 
     def _rivals(self) -> Iterator[str]:
         """Yield the files beside the model's weights that loaders may prefer to them."""
@@ -120,8 +137,8 @@ class Leftovers:
                     yield path
 
     def _delete(self, path: str, disk: Disk) -> None:
-        (self.folder / path).unlink()
-        above = (self.folder / path).parent
+        (self.folder / path).unlink(missing_ok=True)
+        above = self._existing(path)
         with suppress(OSError):  # the first folder that is not empty ends this
             while above != self.folder:
                 above.rmdir()

@@ -87,7 +87,7 @@ def _read(path: Path) -> Json:
 def _pulled(record: Json) -> Pulled:
     """Read a record; a damaged one claims no file."""
     with suppress(TypeError, KeyError, ValueError, DeliveryError):
-        written = frozenset(_entries(record.get("written", record.get("entries", ()))))
+        written = frozenset(_entries(record["written" if "written" in record else "entries"]))
         asked = msgspec.convert(record.get("asked", ()), frozenset[str])
         return Pulled(asked | {entry.path for entry in written}, written)
     return Pulled()

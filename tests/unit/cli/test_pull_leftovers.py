@@ -100,6 +100,13 @@ def test_a_file_that_the_user_changes_during_the_download_stays(repository, monk
     assert files() == NEW | {"extra/chat.jinja": b"mine"}
 
 
+def test_the_empty_folder_that_a_killed_pull_left_is_not_in_the_way(repository):
+    Path("out/extra/chat.jinja").unlink()
+    repository.commit({"extra": b"a file"})
+    assert pull() == 0
+    assert files() == {"extra": b"a file"}
+
+
 def test_a_deleted_file_that_the_user_brings_back_is_the_users(repository):
     repository.commit(NEW)
     assert pull() == 0

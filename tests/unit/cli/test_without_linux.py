@@ -42,7 +42,9 @@ def on_macos(*arguments, status=0, **environment):
 
 
 def content_of(folder):
-    files = [path for path in folder.rglob("*") if path.is_file()]
+    files = [
+        path for path in folder.rglob("*") if path.is_file() and not path.match(".pull-*.json")
+    ]
     return {str(path.relative_to(folder)): path.read_bytes() for path in files}
 
 
