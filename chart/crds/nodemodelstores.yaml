@@ -245,6 +245,10 @@ spec:
                         format: int64
                         description: The bytes downloaded so far, including those of earlier attempts.
                         minimum: 0
+                      importedTime:
+                        type: string
+                        format: date-time
+                        description: When the copy was imported on this node; absent on a download.
                       stalled:
                         type: boolean
                         description: Whether Pods wait for this download, and it has gained nothing for five minutes.

@@ -93,7 +93,9 @@ def withheld_condition(found: Entitlement | None, *, upgrading: bool = False) ->
         upgrading: whether nodes have yet to report if an earlier release had imported the model.
     """
     if upgrading:
-        message = "it is judged again when the nodes that hold the model have the new plugin"
+        message = (
+            "it is judged again when upgraded nodes report the model, which needs the new CRDs"
+        )
         return Condition(WITHHELD, FALSE if found else UNKNOWN, UPGRADING, message)
     if found:
         return Condition(WITHHELD, FALSE, found.value, _MESSAGES[found])

@@ -27,8 +27,6 @@ def was_imported(copies: Sequence[HeldCopy], listed: Sequence[ModelArtifact]) ->
     opened = {copy.source for copy in copies if copy.was_open}
     if None in opened:  # only an import has no source
         return True
-    if not opened or any(not artifact.secret_name for artifact in listed):
-        return False
-    # A private download was opened only by importing it again. Without any download, the copies
-    # stem from an import whose node is gone.
-    return bool(listed) or all(copy.source is not ByteSource.HUB for copy in copies)
+    # If nothing shows a download, the peers' copies stem from an import whose node is gone.
+    downloaded = any(copy.source is ByteSource.HUB for copy in copies)
+    return bool(opened) and not (downloaded or any(not one.secret_name for one in listed))

@@ -63,7 +63,7 @@ def test_a_confirmed_artifact_needs_nothing_else():
     [
         pytest.param([(None, True), (HUB, True)], [artifact("a")], True, id="an import"),
         pytest.param([(PEER, True)], [], True, id="its node is gone"),
-        pytest.param([(HUB, True)], [artifact("a", "hub")], True, id="over a private download"),
+        pytest.param([(HUB, True)], [artifact("a", "hub")], False, id="gated since its download"),
         pytest.param([(None, False)], [], False, id="imported since the upgrade"),
         pytest.param([(None, None)], [], False, id="not reported yet"),
         pytest.param([(HUB, False), (PEER, False)], [artifact("a", "hub")], False, id="private"),

@@ -122,7 +122,7 @@ def test_a_plugin_that_is_cut_off_mounts_only_public_models(env):
     env.until(lambda: told() == {pod["metadata"]["uid"] for pod in pods}, "both are refused", 10)
 
 
-def as_before_the_upgrade(env, marker_fields):
+def as_before_the_upgrade(env, marker_fields, *, disk_is_away=False):
     """Leave the marker, the node's status and team-b's artifact as 0.6.0 would have."""
     client = env.cluster.client
     node = env.cluster.nodes[0]
@@ -133,7 +133,10 @@ def as_before_the_upgrade(env, marker_fields):
     path.write_text(json.dumps(marker | marker_fields))
     client.delete(ADMISSION, "ValidatingWebhookConfiguration", "gpustack-delivery")
     store = client.get(API, "NodeModelStore", node.name)
-    del store["status"]["formerlyOpen"]
+    if disk_is_away:
+        del store["status"]["models"]
+    else:
+        del store["status"]["formerlyOpen"]
     client.update_status(store)
     env.cluster.settle()
     artifact = named(env)
@@ -160,6 +163,11 @@ def test_an_upgrade_grants_an_import_once_to_the_namespaces_that_used_it(env):
     env.cluster.settle()
     refused_pod(env, "node-a")
     assert granted(env) == []
+
+
+def test_an_upgrade_waits_for_a_disk_that_is_away(env):
+    as_before_the_upgrade(env, {"attempt": 0, "audience": {"scope": "Everyone"}}, disk_is_away=True)
+    until_withheld(env, "False/Granted")
 
 
 def test_an_upgrade_grants_no_download(env):

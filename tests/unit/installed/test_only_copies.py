@@ -3,8 +3,9 @@
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.grant import GrantSpec
-from gpustack_delivery.decisions.only_copies import Holder, keepers
+from gpustack_delivery.decisions.only_copies import Holder, has_source, keepers
 from spec_tests.targets.loopback import free_port
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.installed.installation import API, FILES, installed
@@ -55,7 +56,21 @@ def test_an_import_is_kept_while_it_is_named_and_has_no_source(env, digest, caps
     create(env, "ModelArtifact", "named", "team-a", spec=spec)
     until_kept_on(env, "node-b")
     env.artifact("from-the-hub", "team-b")
+    env.resolved("from-the-hub", "team-b")
+    client.delete(API, "ModelArtifact", "named", namespace="team-a")
     until_kept_on(env)
+
+
+def test_only_a_check_since_the_import_shows_that_a_source_has_the_model():
+    resolved = {"revision": "c", "lastValidatedTime": "1970-01-01T00:01:40Z"}
+    conditions = [{"type": "Resolved", "status": "True"}]
+    confirmed = ModelArtifact.from_wire(
+        {"status": {"resolved": resolved, "conditions": conditions}}
+    )
+    expected = {"resolved": {"digestSource": "Expected"}, "conditions": conditions}
+    assert has_source([confirmed], imported_at=100)
+    assert not has_source([confirmed], imported_at=101)
+    assert not has_source([confirmed, ModelArtifact.from_wire({"status": expected})], 100)
 
 
 def test_a_peers_copy_takes_over_when_the_importing_node_is_gone(env, digest):

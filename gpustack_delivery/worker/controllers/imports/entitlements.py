@@ -104,10 +104,17 @@ class Entitlements(Reconciler):
             filter(None, (made, *map(self._informers.grants.get, names))),
             trusts_digests=TRUST_EXPECTED_DIGEST.value(self._settings.values()),
         )
-        upgrading = predates_grants(status) and not made
-        upgrading = upgrading and any(copy.was_open is None for copy in self._copies(artifact))
+        upgrading = predates_grants(status) and not made and not self._has_evidence(artifact)
         condition = withheld_condition(found, upgrading=upgrading)
         return with_condition(status, condition, self._clock.now())
+
+    def _has_evidence(self, artifact: ModelArtifact) -> bool:
+        """Return whether a model has copies, and all of them are reported by new plugins.
+
+        A node lists no copies while its disk is away, so their absence decides nothing.
+        """
+        reported = {copy.was_open is not None for copy in self._copies(artifact)}
+        return reported == {True}
 
     def _is_owed(self, artifact: ModelArtifact) -> bool:
         """Return whether an artifact relied on an import of an earlier release."""

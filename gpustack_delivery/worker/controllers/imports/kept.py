@@ -79,7 +79,11 @@ class KeptCopies(Reconciler):
         get = self._informers.artifacts.get
         naming = list(filter(None, (get(name, at) for at, name in self._artifacts.keys(digest))))
         is_named = bool(naming or self._grants.keys(digest))
-        return is_named and self._is_import(digest) and not has_source(naming)
+        times = [
+            entry.imported_time or 0.0 for entry in self._index.possibly_stale(digest).values()
+        ]
+        imported_at = max(times, default=0.0)
+        return is_named and self._is_import(digest) and not has_source(naming, imported_at)
 
     def _holders(self, digest: str) -> dict[str, Holder]:
         return {
@@ -99,4 +103,4 @@ def _imported(_key: Key, store: NodeModelStore) -> Iterator[str]:
 
 
 def _is_imported(entry: ModelEntry) -> bool:
-    return entry.state is ModelState.READY and entry.source is None
+    return entry.imported_time is not None

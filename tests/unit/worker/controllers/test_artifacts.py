@@ -299,6 +299,25 @@ def test_a_tenant_cannot_put_off_a_revocation_by_hiding_its_secret(secrets_in, c
         assert run.condition_summary == HEALTHY
 
 
+def test_nodes_learn_a_rotated_token_before_the_source_is_asked(run, monkeypatch):
+    """A source may take minutes to answer, in which nodes would send neither token."""
+
+    def store(token):
+        metadata = {"name": "hub", "namespace": "team"}
+        run.kube.put(SECRETS, {"metadata": metadata, "data": secret_data({"token": token})})
+        run.settle()
+
+    def checksum():
+        return run.body["status"]["credentialChecksum"]
+
+    store("hf_old")
+    run.create({"huggingFace": HUB_SOURCE["huggingFace"] | {"secretRef": {"name": "hub"}}})
+    before, while_asking = checksum(), []
+    monkeypatch.setattr(run.hub, "probe", lambda *_: while_asking.append(checksum()))
+    store("hf_new")
+    assert while_asking == [checksum()] != [before]
+
+
 def test_nodes_are_counted_at_most_every_thirty_seconds(run: ArtifactHarness) -> None:
     run.create()
     digest = run.resolved["manifestDigest"]
