@@ -217,10 +217,8 @@ def test_knowing_a_digest_gives_no_access_to_shared_or_partial_files(
         node.disk.fail_sync = lambda _: False
         node.unpublish("u2")
         assert read_files(next(node.cache.glob("partial/*/*/tree"))) == SECOND
-    digest = node.add_artifact("named", "team-b", files=SECOND, revision="")
-    node.advance_until(
-        lambda: "no node holds" in node.publish(digest, "u3", namespace="team-b", name="named")[1]
-    )
+    digest = node.add_granted("named", files=SECOND)
+    node.advance_until(lambda: "no node holds" in node.publish(digest, "u3", name="named")[1])
     assert not node.tree(digest).exists()
 
 

@@ -166,7 +166,7 @@ def test_a_missing_chart_and_missing_crds_are_each_reported_once(
     with Cluster() as cluster:
         found = {name: text for name, text in run_doctor(cluster, capsys).items() if text}
     assert found.pop("definitions") == (
-        "not installed: ModelArtifact, ModelPrefetch, ModelStoreBinding, ModelStore, "
+        "not installed: ModelArtifact, ModelGrant, ModelPrefetch, ModelStoreBinding, ModelStore, "
         f"NodeModelStore; {APPLY}"
     )
     assert found.pop("namespace").startswith("the chart is not installed; from your checkout")
