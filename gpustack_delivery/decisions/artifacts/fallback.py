@@ -12,16 +12,21 @@ from typing import Final
 from gpustack_delivery.api_types.artifact import (
     DEGRADED,
     HUB_UNREACHABLE,
+    RESOLVED,
     ArtifactStatus,
     DigestSource,
     Resolved,
 )
-from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, holds
+from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, find, holds
 from gpustack_delivery.decisions.artifacts.artifact_conditions import (
     with_condition,
     with_degraded,
+    with_failure,
+    with_revocation,
     with_success,
 )
+from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
+from gpustack_delivery.decisions.artifacts.retry_delays import REFUSED_SECONDS, retry_delay
 from gpustack_delivery.decisions.entitlement import PENDING, is_withheld
 from gpustack_delivery.errors import ResolutionReason
 
@@ -43,6 +48,26 @@ def fall_back(status: ArtifactStatus, expected_digest: str, now: float) -> Artif
     """Return the status of an artifact that resolves to its expected digest without the hub."""
     resolved = Resolved(float(int(now)), expected_digest, DigestSource.EXPECTED)
     return with_condition(with_success(status, resolved, now, FALLBACK_NOTE), PENDING, now)
+
+
+def is_contradicted(status: ArtifactStatus, refusal: StepFailure) -> bool:
+    """Return whether the source has listed another digest than the expected one, and never that."""
+    resolved = find(status.conditions, RESOLVED)
+    reasons = (refusal.reason, resolved and resolved.reason)
+    unconfirmed = status.resolved is None or status.is_fallback
+    return unconfirmed and ResolutionReason.DIGEST_MISMATCH in reasons
+
+
+def contradicted(
+    status: ArtifactStatus, refusal: StepFailure, now: float
+) -> tuple[ArtifactStatus, float]:
+    """Return a status at DigestMismatch, which no outage lets fall back, and the next pause.
+
+    The reason of Resolved is the only memory of the hub's answer, so other failures go to Degraded.
+    """
+    if refusal.reason is ResolutionReason.DIGEST_MISMATCH:
+        return with_revocation(status, refusal, now), REFUSED_SECONDS
+    return with_failure(status, refusal, now), retry_delay(refusal)
 
 
 def idle_pause(status: ArtifactStatus, now: float, interval_seconds: float) -> float:
