@@ -17,7 +17,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Under sudo these variables may name the folders of another user, which are then closed, and Helm refuses every command.
 UNPRIVILEGED := env -u XDG_CONFIG_HOME -u XDG_CACHE_HOME -u XDG_DATA_HOME -u XDG_RUNTIME_DIR unshare --user --map-user=1000 --map-group=1000
 AS_USER = $(shell [ "$$(id -u)" != 0 ] || ! $(UNPRIVILEGED) true 2>/dev/null || echo $(UNPRIVILEGED))
-UNIT     := tests/unit tests/chart tests/suite tests/tooling tests/repository
+UNIT     := tests/unit tests/tenants tests/chart tests/suite tests/tooling tests/repository
 SUITES   := $(UNIT) tests/emulator
 SPEC     := spec_tests
 PARALLEL  = -q -n $(WORKERS) --dist loadfile

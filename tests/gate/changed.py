@@ -24,7 +24,7 @@ _MIRRORS: Final = {
 """For each folder, the folder of its tests, which has the same subfolders or none."""
 _CONVENTIONS: Final = "tests/repository"
 """The tests of the layers and the manual, which any file can break."""
-_SUITES: Final = (*_MIRRORS.values(), _CONVENTIONS)
+_SUITES: Final = (*_MIRRORS.values(), "tests/tenants", _CONVENTIONS)
 
 
 def parts(root: Path, changed: Sequence[str]) -> list[Part]:
