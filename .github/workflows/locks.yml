@@ -21,6 +21,7 @@ jobs:
           persist-credentials: false
       - run: pipx install uv
       # A release that turns out to be broken or malicious is usually withdrawn within days.
+      # In the week after a lower bound is raised to a new release, this therefore finds none.
       - run: make lock LOCK_ARGS="--upgrade --exclude-newer $(date --date '7 days ago' --iso-8601)"
       - name: Open a pull request
         env:

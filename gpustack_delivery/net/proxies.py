@@ -5,7 +5,7 @@ A configured proxy is used for https URLs only. Without one, the process environ
 applies to either proxy, and has the same meaning as in Go's `httpproxy`. Its entries are `*`,
 addresses, networks, `name` (with its subdomains), and `.name` or `*.name` (subdomains only). An
 address or a name may have a port. `localhost` and loopback addresses never use a proxy.
-`api_types.no_proxy` parses the list, and accepts some other notations too.
+`api_types.no_proxy` parses the list.
 """
 
 import ipaddress

@@ -94,9 +94,9 @@ class _Node:
     def NodePublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name
         """Mount the volume, or fail with the reason or the download's progress."""
         caller = Caller(context.time_remaining(), context.is_active, self._extra_thread)
-        _abort_on_error(
-            context, lambda: self._mounter.publish(_read(request), request.secrets, caller)
-        )
+        # As the worker reads a Secret: a file from Windows may begin with a byte order mark.
+        secret = {key: text.encode().decode("utf-8-sig") for key, text in request.secrets.items()}
+        _abort_on_error(context, lambda: self._mounter.publish(_read(request), secret, caller))
         return csi_pb2.NodePublishVolumeResponse()
 
     def NodeUnpublishVolume(self, request: Any, context: Any) -> Any:  # noqa: N802 - the RPC name

@@ -97,6 +97,8 @@ def test_pkcs7_is_read(encoding: Encoding) -> None:
         (DER[:-1], "holds no certificate"),
         (DER + ssl.PEM_cert_to_DER_cert(TWO), "holds no certificate"),
         (ONE.encode("utf-16"), "it is not UTF-8"),
+        (ONE + TWO.replace(" CERTIFICATE", " TRUSTED CERTIFICATE"), "not plain PEM in UTF-8"),
+        (ONE.encode() + TWO.encode("utf-16"), "not plain PEM in UTF-8"),
         (b"0\x82", "holds no certificate"),
         (b"\xfe\xed\xfe\xed" + DER, "it is a Java keystore"),
         ("<!DOCTYPE html><title>Sign in</title>", "it is a web page"),

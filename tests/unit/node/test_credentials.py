@@ -64,6 +64,13 @@ def test_an_artifact_without_a_secret_is_downloaded_without_the_volumes(node: No
     assert [token for _, _, token in node.hub.listed] == [None]
 
 
+def test_a_token_that_was_saved_with_a_byte_order_mark_is_sent_without_it(node: NodeHarness):
+    digest = node.add_artifact(secret="own")
+    node.start()
+    node.mount(digest, token="\ufeffhf_own\r\n")
+    assert [token for _, _, token in node.hub.listed] == [Token("hf_own")]
+
+
 def test_a_rotated_secret_is_sent_once_the_worker_has_read_it(node: NodeHarness):
     def record(token: str) -> None:
         body = node.kube.stored(MODEL_ARTIFACTS, "qwen", "team-a")

@@ -5,6 +5,7 @@ sees all nodes, so only it can let a peer's copy take over when the importing no
 """
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.grant import ModelGrant
@@ -16,6 +17,8 @@ from gpustack_delivery.kube.key_index import KeyIndex
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 from gpustack_delivery.worker.controllers.digest_index import DigestIndex
 from gpustack_delivery.worker.node_health import NodeJudge
+
+_SKEW_SECONDS: Final = 600.0
 
 
 class KeptCopies(Reconciler):
@@ -82,7 +85,8 @@ class KeptCopies(Reconciler):
         times = [
             entry.imported_time or 0.0 for entry in self._index.possibly_stale(digest).values()
         ]
-        imported_at = max(times, default=0.0)
+        # No check could ever follow the import of a node whose clock is far ahead.
+        imported_at = max((at for at in times if at < self._clock.now() + _SKEW_SECONDS), default=0)
         return is_named and self._is_import(digest) and not has_source(naming, imported_at)
 
     def _holders(self, digest: str) -> dict[str, Holder]:
