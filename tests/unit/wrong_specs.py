@@ -160,8 +160,10 @@ GOOD: Final[dict[str, tuple[Json, ...]]] = {
             "store": "store",
             "trustExpectedDigest": True,
             "pinned": [DIGEST],
+            "kept": [DIGEST],
         },
     ),
+    "ModelGrant": ({"namespace": "team-a", "manifestDigest": DIGEST},),
 }
 
 
