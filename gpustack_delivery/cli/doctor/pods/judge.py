@@ -346,7 +346,10 @@ def _remedy_for_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None
     if volume.problem:
         return "correct the volume for new Pods"
     if artifact is None:
-        create = "create the ModelArtifact, with an expectedDigest if its hub cannot be reached"
+        create = (
+            "create the ModelArtifact, with an expectedDigest and a ModelGrant if its hub cannot be "
+            "reached"
+        )
         if volume.by_name:
             return create
         return f"{create}; it gets a new UID, so {by_name}"

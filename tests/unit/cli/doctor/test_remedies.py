@@ -21,6 +21,7 @@ from conformance.embedded import PLUGIN_ACCOUNT
 from emulator.contracts import Json
 from emulator.hubs import Flip, Status
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.grant import GrantSpec
 from gpustack_delivery.causes import REPLACE_DAMAGED
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.store.layout import CacheRoot
@@ -177,7 +178,8 @@ def test_a_volume_with_a_stale_uid_is_replaced_without_downtime(operator: Operat
     operator.lose_the_hub()
     spec = {"source": {"huggingFace": {"repository": "acme/tiny"}}}
     artifact = {"kind": "ModelArtifact", "metadata": {"name": "tiny", "namespace": "team-a"}}
-    assert "expectedDigest" in advice
+    assert "an expectedDigest and a ModelGrant" in advice
+    operator.client.create(GrantSpec("team-a", operator.digest).to_object())
     spec["expectedDigest"] = operator.digest
     operator.client.create({"apiVersion": API, "spec": spec, **artifact})
     assert operator.new_pod_gets(TINY | {"manifestDigest": operator.digest}) == FILES
