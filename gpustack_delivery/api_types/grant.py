@@ -1,12 +1,21 @@
 """ModelGrant: an administrator's permission for one namespace to use one model by its digest."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import MODEL_GRANTS, Json
 from gpustack_delivery.api_types.wire import Wire
+
+UPLOADED_TO: Final = "worker.gpustack.ai/uploaded-to"
+"""The annotation with the node that `upload` has chosen. No status lists an unfinished import."""
+
+
+def uploaded_to(grants: Iterable[Mapping[str, Any]]) -> set[str]:
+    """Return the nodes that the annotations of these grants name."""
+    annotations = (grant["metadata"].get("annotations") or {} for grant in grants)
+    return {one[UPLOADED_TO] for one in annotations if UPLOADED_TO in one}
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,6 @@
 """Kubernetes label selectors."""
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, Self
@@ -9,6 +10,12 @@ NOT_IN: Final = "NotIn"
 EXISTS: Final = "Exists"
 DOES_NOT_EXIST: Final = "DoesNotExist"
 _OPERATORS: Final = frozenset({IN, NOT_IN, EXISTS, DOES_NOT_EXIST})
+_TERM: Final = re.compile(
+    r"!\s*(?P<without>[\w./-]+)"
+    r"|(?P<key>[\w./-]+)(?:\s*(?P<sign>==?|!=)\s*(?P<value>[\w.-]*)"
+    r"|\s+(?P<word>in|notin)\s*\((?P<values>[\w.,\s-]+)\))?",
+    re.ASCII,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,3 +63,30 @@ class Selector:
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Return whether an object with these labels is selected."""
         return all(item.matches(labels) for item in self.requirements)
+
+
+def parse_selector(text: str) -> dict[str, Any]:
+    """Convert a selector as kubectl takes it, such as `pool=gpu,zone in (a,b)`, to a LabelSelector.
+
+    Raises:
+        ValueError: it is not a selector, or is empty.
+    """
+    labels: dict[str, str] = {}
+    expressions = []
+    for term in re.split(r",(?![^(]*\))", text):
+        found = _TERM.fullmatch(term.strip())
+        if found is None:
+            raise ValueError(f"must be a label selector such as pool=gpu: {text!r}")
+        key, sign = found["key"], found["sign"]
+        if found["without"]:
+            expressions.append({"key": found["without"], "operator": DOES_NOT_EXIST})
+        elif sign in {"=", "=="} and key not in labels:
+            labels[key] = found["value"]
+        elif sign or found["word"]:
+            operator = NOT_IN if sign == "!=" or found["word"] == "notin" else IN
+            values = [one.strip() for one in (found["values"] or found["value"]).split(",")]
+            expressions.append({"key": key, "operator": operator, "values": values})
+        else:
+            expressions.append({"key": key, "operator": EXISTS})
+    parts = {"matchLabels": labels, "matchExpressions": expressions}
+    return {name: part for name, part in parts.items() if part}

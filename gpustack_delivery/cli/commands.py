@@ -29,6 +29,15 @@ COMMANDS: Final = {
         "gpustack_delivery.cli.wait",
         "show the progress of artifacts, prefetches or Pods until they are ready",
     ),
+    "warm": (
+        "gpustack_delivery.cli.fleet.warm",
+        "download a model to the nodes that a selector names",
+    ),
+    "upload": (
+        "gpustack_delivery.cli.fleet.upload",
+        "bring a folder or an export into a cluster, and grant it to namespaces",
+    ),
+    "remove": ("gpustack_delivery.cli.fleet.remove", "delete a model from all nodes"),
     "doctor": (
         "gpustack_delivery.cli.doctor",
         "diagnose a cluster or a node and suggest fixes",
@@ -81,7 +90,7 @@ COMMANDS: Final = {
 }
 PORTABLE: Final = frozenset(
     {"models", "wait", "doctor", "volume", "manifest", "checksums", "pull"}
-    | {"free-artifacts", "completion"}
+    | {"warm", "upload", "remove", "free-artifacts", "completion"}
 )
 """The commands that also work on macOS. The others need Linux."""
 

@@ -26,15 +26,16 @@ from gpustack_delivery.kube.client import connect
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.store.layout import CacheRoot, digest_folders
 from gpustack_delivery.store.owner.client import OwnerClient
-from gpustack_delivery.store.owner.requests import RemovePartial, RemoveTree
+from gpustack_delivery.store.owner.requests import RemovePartial, RemoveTree, Request
 from gpustack_delivery.store.partials import unfinished_imports
 from gpustack_delivery.store.planning import (
+    PARTIAL,
     CollectionInputs,
     Verdict,
     effective_watermarks,
     plan,
 )
-from gpustack_delivery.store.selecting import published_digests, select_among
+from gpustack_delivery.store.selecting import matching, published_digests, select_among
 from gpustack_delivery.store.trash import damaged_trees
 from gpustack_delivery.terminal import say, whole_number, write_data
 
@@ -63,6 +64,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="DIGEST",
         help="delete these unfinished downloads, or all, unless they are running",
     )
+    add("--ignore-not-found", action="store_true", help="skip a digest that this node lacks")
     add_cache_root(parser)
     add_kubelet_dir(parser)
     add("--node-name", default=node, metavar="NAME", help="default: $KUBERNETES_NODE_NAME")
@@ -79,8 +81,7 @@ def run(args: argparse.Namespace) -> int:
     Raises:
         ConfigurationError: a flag is missing, or the cache or the node's store cannot be read.
     """
-    actions = [args.dry_run, bool(args.remove), args.remove_partials is not None]
-    if actions.count(True) != 1:
+    if args.dry_run == (bool(args.remove) or args.remove_partials is not None):
         raise ConfigurationError(
             "give either --dry-run, to preview the plugin's collection, or --remove DIGEST, or "
             "--remove-partials"
@@ -88,10 +89,8 @@ def run(args: argparse.Namespace) -> int:
     path = Path(args.cache_root)
     disk = KernelDisk()
     published_digests(path)  # raises unless it is a readable cache of this layout
-    if args.remove:
-        return _remove_trees(path, args)
     if not args.dry_run:
-        return _remove_partials(path, args.remove_partials, args.output)
+        return _remove(path, args)
     usage = disk.usage(path)
     watermarks, spec = _watermarks_and_spec(args, disk)
     now = SystemClock().now()
@@ -104,8 +103,8 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-def _remove_trees(path: Path, args: argparse.Namespace) -> int:
-    """Remove the named models; return 1 if one of them had to be kept."""
+def _remove(path: Path, args: argparse.Namespace) -> int:
+    """Remove models and partial downloads; return 1 if one that was named had to be kept."""
 
     @cache
     def read_pins() -> frozenset[str]:
@@ -113,25 +112,29 @@ def _remove_trees(path: Path, args: argparse.Namespace) -> int:
             raise ConfigurationError("name the Node with --node-name, so that its pins can be read")
         return frozenset(_node_spec(args).pinned)
 
-    owner = OwnerClient(path, read_pins)
-    known = {*published_digests(path), *(tree.digest for tree in damaged_trees(owner.root.trash))}
-    digests = select_among(known, args.remove, f"not published in {path}")
-    verdicts = [one for digest in digests for one in owner.ask(RemoveTree(digest)).verdicts]
+    def select(known: set[str], named: Sequence[str], absent: str) -> Sequence[str]:
+        if named and args.ignore_not_found:
+            named = [name for name in named if matching(known, name)]
+            if not named:
+                return ()
+        return select_among(known, named, absent)
+
+    owner = OwnerClient(path, read_pins if args.remove else lambda: None)
+    requests: list[Request] = []
+    if args.remove_partials is not None:
+        known = {*digest_folders(owner.root.partial), *unfinished_imports(owner.root)}
+        try:
+            digests = select(known, args.remove_partials, "no such partial download")
+        except ConfigurationError as error:
+            raise ConfigurationError(f"--remove-partials: {error}; --dry-run lists them") from None
+        requests += map(RemovePartial, sorted(digests))
+    if args.remove:
+        known = {*published_digests(path), *(one.digest for one in damaged_trees(owner.root.trash))}
+        requests += map(RemoveTree, select(known, args.remove, f"not published in {path}"))
+    verdicts = [one for request in requests for one in owner.ask(request).verdicts]
     _show_removals(verdicts, args.output)
-    return int(not all(verdict.removed for verdict in verdicts))
-
-
-def _remove_partials(path: Path, named: Sequence[str], output: str) -> int:
-    """Remove the named partial downloads, or all; return 1 if a named one is still running."""
-    owner = OwnerClient(path)
-    known = {*digest_folders(owner.root.partial), *unfinished_imports(owner.root)}
-    try:
-        digests = sorted(select_among(known, named, "no such partial download"))
-    except ConfigurationError as error:
-        raise ConfigurationError(f"--remove-partials: {error}; --dry-run lists them") from None
-    verdicts = [one for digest in digests for one in owner.ask(RemovePartial(digest)).verdicts]
-    _show_removals(verdicts, output)
-    return int(bool(named) and not all(verdict.removed for verdict in verdicts))
+    named = verdicts if args.remove_partials else [one for one in verdicts if one.kind != PARTIAL]
+    return int(not all(verdict.removed for verdict in named))
 
 
 def _show_removals(verdicts: Sequence[Verdict], output: str) -> None:

@@ -3,6 +3,8 @@
 It prints one line per tree, and a second one if the tree is gone by the end. Exit status 0 means
 that every tree of the export is intact and in the cache, and 1 that at least one is not. How to
 grant a model to a namespace is printed on standard error.
+
+`upload` runs it as `import --upload DIGEST`; see `store.media.uploading`.
 """
 
 import argparse
@@ -17,6 +19,7 @@ from gpustack_delivery.errors import HostError
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.store.media.importing import Importer
 from gpustack_delivery.store.media.reading import read_medium
+from gpustack_delivery.store.media.uploading import serve_upload
 from gpustack_delivery.store.owner.client import OwnerClient
 from gpustack_delivery.store.selecting import published_digests
 from gpustack_delivery.store.workers import Workers
@@ -33,6 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add_cache_root(parser)
     add("source", type=non_empty, metavar="SOURCE", help="a folder, an archive, or - for stdin")
+    add("--upload", action="store_true", help=argparse.SUPPRESS)  # only `upload` passes it
 
 
 def run(args: argparse.Namespace) -> int:
@@ -47,6 +51,8 @@ def run(args: argparse.Namespace) -> int:
     published_digests(path)  # raises unless it is a cache of this layout
     owner = OwnerClient(path)
     importer = Importer(owner.root, Workers(disk, SystemClock()), owner.ask)
+    if args.upload:
+        return serve_upload(importer, args.source, sys.stdin.fileno(), say)
     problems: list[str | None] = []
     imported: list[str] = []
 

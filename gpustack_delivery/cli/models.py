@@ -59,7 +59,7 @@ _NONE: Final = "-"
 _HIDDEN: Final = "?"
 _HOW_TO_REMOVE: Final = (
     "An unused model stays on a node until its space is needed. To remove it now, run "
-    "`gpustack-delivery gc --remove DIGEST` in that node's plugin Pod; -o wide shows digests. "
+    "`gpustack-delivery remove` with its artifact or its digest; -o wide shows digests. "
     "If no source has the model, export it first."
 )
 _CONSEQUENCES: Final = {

@@ -41,7 +41,7 @@ from gpustack_delivery.terminal import (
 )
 from gpustack_delivery.worker.source_clients import open_source_client
 
-_HUBS: Final = {"huggingface": SourceKind.HUGGING_FACE, "modelscope": SourceKind.MODEL_SCOPE}
+HUBS: Final = {"huggingface": SourceKind.HUGGING_FACE, "modelscope": SourceKind.MODEL_SCOPE}
 _FIELDS: Final = {
     "revision": "",
     "allowPatterns": "--allow",
@@ -74,7 +74,7 @@ def add_source_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add(
         "--hub",
-        choices=_HUBS,
+        choices=HUBS,
         default="",
         help="which hub the files are from, huggingface if absent; for a repository, the token "
         f"is {' or '.join(TOKEN_VARIABLES.values())}, or the login that `hf` has stored",
@@ -118,7 +118,7 @@ def add_pattern_arguments(parser: argparse.ArgumentParser) -> None:
 def hub_kind(args: argparse.Namespace) -> SourceKind:
     """Return the model hub that `--hub` names, by default Hugging Face."""
     if args.hub:
-        return _HUBS[args.hub]
+        return HUBS[args.hub]
     return SourceKind.HUGGING_FACE
 
 

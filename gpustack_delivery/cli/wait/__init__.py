@@ -45,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     nodes = "an artifact is ready when N nodes hold it (default: when it is resolved and no node "
     nodes += "is downloading it)"
     add("--nodes", type=whole_number(1, 10**6), default=0, metavar="N", help=nodes)
-    add("--timeout", type=_seconds, default=inf, metavar="TIME", help="such as 30m (default: none)")
+    add("--timeout", type=duration, default=inf, metavar="TIME", help="such as 30m (default: none)")
     add_cluster_arguments(parser)
 
 
@@ -57,7 +57,18 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     deadline = clock.monotonic() + args.timeout
     kube, namespace = open_cluster(args)
     poller = Poller(kube, namespace, args.objects, args.selector or "", args.nodes)
-    with closing(kube), open_display(clock) as display:
+    with closing(kube):
+        follow(poller, clock, deadline)
+    return 0
+
+
+def follow(poller: Poller, clock: Clock, deadline: float) -> None:
+    """Show the progress until all objects are ready.
+
+    Raises:
+        DeliveryError: one never will be ready, or `clock.monotonic()` has reached the deadline.
+    """
+    with open_display(clock) as display:
         while True:
             seen = poller.observe()
             display.show(seen)
@@ -66,7 +77,7 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
                 raise DeliveryError(failed)
             waiting = _describe(seen, Stage.WAITING)
             if not waiting:
-                return 0
+                return
             left = deadline - clock.monotonic()
             if left <= 0:
                 raise DeliveryError(f"timed out; {waiting}")
@@ -91,7 +102,8 @@ def _named_object(text: str) -> NamedObject:
     return NamedObject(resource, name)
 
 
-def _seconds(text: str) -> float:
+def duration(text: str) -> float:
+    """An argparse `type` for a duration as Go writes it, in seconds."""
     try:
         seconds = parse_duration(text)
         if seconds >= 0:

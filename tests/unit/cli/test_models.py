@@ -152,7 +152,7 @@ def test_yaml_and_json_agree_and_show_only_the_namespace(
 
 
 def test_an_unused_model_comes_with_the_command_that_removes_it(capsys):
-    """`models` suggests `gc --remove`, since the plugin keeps unused models while there is room."""
+    """`models` suggests `remove`, since the plugin keeps unused models while there is room."""
     with installed() as one:
         one.embedded.start_plugin(one.cluster.add_node("node-a"))
         one.artifact("tiny", "team-a")
@@ -160,7 +160,7 @@ def test_an_unused_model_comes_with_the_command_that_removes_it(capsys):
         one.mounted("pod", "tiny", "team-a")
         one.cluster.client.delete("v1", "Pod", "pod", namespace="team-a")
         flags = f"--kubeconfig={one.cluster.kubeconfig()}", "-A"
-        one.until(lambda: "gc --remove DIGEST" in table(capsys, *flags)[1], "the note")
+        one.until(lambda: "gpustack-delivery remove" in table(capsys, *flags)[1], "the note")
         assert "export it first" in table(capsys, *flags)[1]
 
 

@@ -80,6 +80,7 @@ def env():
         ("models", "acme/tiny"),
         ("wait pod/server", "pod/server: ready on node-a"),
         ("volume tiny", "model.csi.gpustack.ai"),
+        ("warm tiny --all --dry-run -o=yaml", "kind: ModelPrefetch"),
     ],
 )
 def test_cluster_commands_work_without_linux(env, command, expected):

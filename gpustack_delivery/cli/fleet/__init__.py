@@ -1,0 +1,1 @@
+"""The commands that do one job on a model for a whole cluster: `upload`, `warm` and `remove`."""

@@ -1,0 +1,147 @@
+"""`gpustack-delivery warm`, with the real worker and plugins on the emulator."""
+
+from concurrent.futures import ThreadPoolExecutor
+from random import Random
+
+import pytest
+import yaml
+
+from gpustack_delivery.api_types.selector import Selector, parse_selector
+from gpustack_delivery.cli.commands import load
+from tests.unit.cli.fleet.harness import NODES, killed
+from tests.unit.cli.team import tenant
+from tests.unit.installed.installation import API
+
+pytestmark = pytest.mark.slow
+HOST = "kubernetes.io/hostname"
+KINDS = ["ModelStore", "ModelStoreBinding", "ModelPrefetch"]
+
+
+@pytest.fixture
+def client(fleet):
+    """The cluster's client. team-a has the artifact tiny, and nothing of an earlier test."""
+    client = fleet.env.cluster.client
+    for kind in reversed(KINDS):
+        for one in client.list(API, kind):
+            where = {"namespace": "team-a"} if kind != "ModelStore" else {}
+            client.delete(API, kind, one["metadata"]["name"], **where)
+        fleet.env.until(lambda: not client.list(API, kind), "it is deleted")  # noqa: B023
+    if not client.list(API, "ModelArtifact"):
+        fleet.env.artifact("tiny", "team-a")
+    fleet.env.resolved("tiny", "team-a")
+    return client
+
+
+def warm(fleet, *flags, status=0):
+    return fleet.run("warm", "tiny", "-n=team-a", "--no-wait", *flags, status=status)
+
+
+def add(client, kind, name, **spec):
+    metadata = {"name": name} | ({} if kind == "ModelStore" else {"namespace": "team-a"})
+    client.create({"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec})
+
+
+def add_budget(client, node, quota):
+    add(client, "ModelStore", "zone", nodeSelector={"matchLabels": {HOST: node}})
+    add(client, "ModelStoreBinding", "zone", storeRefs=[{"name": "zone"}], quota={"bytes": quota})
+
+
+def counts(client):
+    return [len(client.list(API, kind)) for kind in KINDS]
+
+
+def test_the_model_is_pinned_on_the_selected_node_when_the_command_ends(fleet, client, capsys):
+    command, parser = load("warm")
+    args = parser.read(["tiny", "-n=team-a", f"-l={HOST}=node-b", "--pin", "--timeout=1h"])
+    with ThreadPoolExecutor(1) as pool:
+        status = pool.submit(command.run, args, fleet.env.clock)
+        fleet.env.until(status.done, "the command ends")
+    assert status.result() == 0
+    assert "1 of 1 node ready" in capsys.readouterr().err
+    digest = fleet.env.resolved("tiny", "team-a")
+    assert fleet.holders(digest) == ["node-b"]
+    assert client.get(API, "NodeModelStore", "node-b")["spec"]["pinned"] == [digest]
+    assert "unchanged" in warm(fleet, f"-l={HOST}=node-b").err
+    assert client.list(API, "ModelPrefetch")[0]["spec"]["retention"]["pinned"]
+
+
+def test_the_objects_for_git_can_be_applied_and_are_then_found(fleet, client):
+    objects = yaml.safe_load(warm(fleet, "--all", "--dry-run", "-o=yaml").out)["items"]
+    assert ([one["kind"] for one in objects], counts(client)) == (KINDS, [0, 0, 0])
+    assert objects[1]["spec"]["quota"] == {"bytes": "1Gi"}
+    for one in objects:
+        client.create(one)
+    warm(fleet, "--all")
+    assert counts(client) == [1, 1, 1]
+
+
+def test_an_existing_budget_is_never_enlarged(fleet, client):
+    add_budget(client, "node-a", "1Ki")
+    assert "more than the 1.0 KiB" in warm(fleet, f"-l={HOST}=node-a", status=1).err
+    assert "allowPinned" in warm(fleet, f"-l={HOST}=node-a", "--pin", status=1).err
+    assert "never enlarges" in warm(fleet, f"-l={HOST}=node-b", "--quota=1Ti", status=2).err
+    assert counts(client) == [1, 1, 0]
+    assert "more than the 1.0 KiB" in warm(fleet, f"-l={HOST}=node-b", status=1).err
+    quotas = {one["spec"]["quota"]["bytes"] for one in client.list(API, "ModelStoreBinding")}
+    assert quotas == {"1Ki"}
+
+
+def test_an_existing_store_is_used_and_never_displaced(fleet, client):
+    add(client, "ModelStore", "zone", nodeSelector={"matchLabels": {HOST: "node-a"}})
+    binding, _ = warm(fleet, f"-l={HOST} notin (node-b)", "-o=json").items
+    assert binding["spec"]["storeRefs"] == [{"name": "zone"}]
+    store, _, _ = warm(fleet, "--all", "-o=json").items
+    assert store["metadata"]["name"] > "zone"
+
+
+def test_a_tenant_uses_its_binding_or_is_told_to_ask(fleet, client):
+    ann = tenant(fleet.env, "ann", "modelartifacts", "modelstorebindings", "modelprefetches")
+    assert "ask an administrator" in warm(fleet, ann, "--all", status=1).err
+    add_budget(client, "node-a", "1Gi")
+    assert "for an administrator" in warm(fleet, ann, f"-l={HOST}=node-a", status=1).err
+    rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["get", "list", "create"]}
+    client.patch(
+        "rbac.authorization.k8s.io/v1", "Role", "ann", {"rules": [rule]}, namespace="team-a"
+    )
+    warm(fleet, ann, f"-l={HOST}=node-a")
+    assert counts(client) == [1, 1, 1]
+
+
+def test_a_selector_without_nodes_creates_nothing_unless_a_quota_is_given(fleet, client):
+    assert "no node matches" in warm(fleet, "-l=pool=typo", status=2).err
+    assert counts(client) == [0, 0, 0]
+    warm(fleet, "-l=pool=empty", "--quota=1Ti")
+    assert counts(client) == [1, 1, 1]
+
+
+@pytest.mark.parametrize("at", [*Random(1).sample(range(1, 8), 1), 8, 9, 10])  # noqa: S311 - test data
+def test_a_killed_command_is_finished_without_a_second_object(fleet, client, at):
+    """Seven requests read, and the next three create."""
+    killed("warm", "tiny", "-n=team-a", "--all", "--pin", at=at)
+    assert sum(counts(client)) == max(at - 7, 0)
+    warm(fleet, "--all", "--pin")
+    assert counts(client) == [1, 1, 1]
+    digest = fleet.env.resolved("tiny", "team-a")
+    fleet.env.until(lambda: fleet.holders(digest) == list(NODES), "the nodes have the model")
+
+
+@pytest.mark.parametrize(
+    ("text", "matches"),
+    [
+        ("a=1", True),
+        ("a==1, b = 2", True),
+        ("a=2,a=1", False),
+        ("a!=1", False),
+        ("a in (0, 1),b notin (3),!c,b", True),
+        ("c=", False),
+        ("!a", False),
+    ],
+)
+def test_a_selector_means_what_it_means_to_kubectl(text, matches):
+    assert Selector.from_wire(parse_selector(text)).matches({"a": "1", "b": "2"}) is matches
+
+
+@pytest.mark.parametrize("text", ["", "a=1,", "a in ()", "a>1", "a b"])
+def test_a_malformed_selector_is_refused(text):
+    with pytest.raises(ValueError, match="label selector"):
+        parse_selector(text)
