@@ -83,6 +83,8 @@ class CallerWrites:
             why = f"you may not {access.verb} the {resource.kind} that stores the Settings"
             reply = self._as_the_worker(request, resource, access.namespace, why)
         raw = reply.read()
+        if reply.status == 500:  # as from a webhook that fails, which only its message shows
+            raise StatusError(500, "InternalError", error_of(reply.status, raw).detail)
         if reply.status >= 300:
             raise error_of(reply.status, raw)
         stored: Json = msgspec.json.decode(raw)
