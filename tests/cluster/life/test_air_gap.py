@@ -1,4 +1,4 @@
-"""Follows "A model" and "Repairing a model" of docs/air-gap.md."""
+"""Follows "On a node" of docs/air-gap.md, and repairs a model in the same way."""
 
 import hashlib
 import re
