@@ -21,7 +21,8 @@ which the worker tells it from an accident.
 Only valid values are saved, so the copy also supplies the last valid value of a Setting that has
 become invalid. The signature policy does not fall back while it is invalid, because its last valid
 value may trust a withdrawn key or require no signature at all. A protection that is stored only
-under a misspelled key counts as invalid, since ignoring the key would leave the protection off.
+under a misspelled key counts as invalid if ignoring the key would leave the protection off, that
+is, unless a seed switches it on.
 """
 
 from collections.abc import Iterable, Mapping
@@ -180,10 +181,12 @@ def in_force(
     lost = {}
     if copy.exists:
         lost = _lost(stored, replace(copy, values=last_valid), environment)
+    configured = effective({}, environment)
     mistaken = {
         name: f"is stored under the misspelled key {key}: rename or remove that key"
         for key, name in stored.misspelled.items()
-        if name in PROTECTIONS and name not in stored.values
+        if name in PROTECTIONS.keys() - stored.values
+        and configured[name] == PROTECTIONS[name].default
     }
     wanted = {**lost, **stored.values, **dict.fromkeys(mistaken, settings.UNREADABLE)}
     problems = check(effective(wanted, environment)) | mistaken

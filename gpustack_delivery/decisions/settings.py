@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import Enum, auto
 from functools import partial
+from itertools import dropwhile
 from typing import Any, Final, cast
 
 from gpustack_delivery.api_types.sources import SourceKind
@@ -33,7 +34,13 @@ UNREADABLE: Final = "\N{REPLACEMENT CHARACTER}"
 _SEED_PREFIX: Final = "GPUSTACK_"
 # The service link variables that Kubernetes injects into Pods.
 _SERVICE_LINK: Final = re.compile(r".*(_SERVICE_HOST|_SERVICE_PORT(_\w+)?|_PORT(_\d+_\w+)?)")
-_PROTECTING_WORD: Final = re.compile("ENDPOINT|PROXY|CA_BUNDLE|SIGNATURE")
+_PROTECTING_SEED: Final = re.compile(
+    r"GPUSTACK_(MODEL_ARTIFACT_\w*)?(ENDPOINT|PROXY|CA_BUNDLE|SIGNATURE)"
+)
+_PREFIX_WORDS: Final = ("gpustack", "model", "artifact", "store", "prefetch")
+_ABBREVIATIONS: Final = {"hf": "huggingface", "ms": "modelscope"}
+# `oci-registry` is this similar to `oci-registries`, but `gcs-endpoint` is not to `s3-endpoints`.
+_MIN_SIMILARITY: Final = 0.84
 
 
 class Group(Enum):
@@ -298,19 +305,27 @@ def read_misspelled(secret: Mapping[str, Any] | None) -> dict[str, str]:
     """
     names = {setting.name for setting in SETTINGS}
     others = ((secret or {}).get("data") or {}).keys() - names
-    near = {key: _nearest(key, 0.9) for key in sorted(others)}
+    near = {key: _nearest(key) for key in sorted(others)}
     return {key: setting.name for key, setting in near.items() if setting}
 
 
-def _nearest(text: str, cutoff: float) -> Setting[Any] | None:
+def _nearest(text: str) -> Setting[Any] | None:
     """Return the Setting whose name or seed a text resembles, in any case and with any dashes."""
-    name = re.sub("[_.]", "-", text.lower())
-    named = {setting.name: setting for setting in SETTINGS}
-    # The prefix that all seeds share must not make them similar, but it may be misspelled too.
-    first, _, rest = name.partition("-")
-    if get_close_matches(first, ["gpustack"], 1, 0.8):
-        name = rest
-    return next((named[near] for near in get_close_matches(name, named, 1, cutoff)), None)
+    stems = {_stem(setting.name): setting for setting in SETTINGS}
+    near = get_close_matches(_stem(text), stems, 1, _MIN_SIMILARITY)
+    return stems[near[0]] if near else None
+
+
+def _stem(name: str) -> str:
+    """Return a name without the prefix that would make all Settings similar, even if misspelled.
+
+    A name without such a prefix, like HTTPS_PROXY, is another program's and has the stem "".
+    """
+    words = re.split("[-_.]", name.lower())
+    rest = list(dropwhile(lambda word: get_close_matches(word, _PREFIX_WORDS, 1, 0.75), words))
+    if rest == words:
+        return ""
+    return "-".join(_ABBREVIATIONS.get(word, word) for word in rest)
 
 
 def read_unknown_seeds(variables: Iterable[str]) -> dict[str, Setting[Any] | None]:
@@ -318,11 +333,10 @@ def read_unknown_seeds(variables: Iterable[str]) -> dict[str, Setting[Any] | Non
     seeds = {setting.seed_variable for setting in SETTINGS}
     found: dict[str, Setting[Any] | None] = {}
     for variable in sorted(set(variables) - seeds):
-        prefixed = variable.startswith(_SEED_PREFIX)
-        if prefixed and _SERVICE_LINK.fullmatch(variable):
+        if _SERVICE_LINK.fullmatch(variable):
             continue
-        nearest = _nearest(variable, 0.55 if prefixed else 0.95)
-        if nearest or prefixed:
+        nearest = _nearest(variable)
+        if nearest or variable.startswith(_SEED_PREFIX):
             found[variable] = nearest
     return found
 
@@ -427,7 +441,7 @@ def check_seeds(environment: Mapping[str, str]) -> None:
             )
     for variable, nearest in read_unknown_seeds(environment).items():
         protects = nearest is not None and nearest.group is not Group.ORDINARY
-        if protects or _PROTECTING_WORD.search(variable):
+        if protects or _PROTECTING_SEED.match(variable):
             raise ConfigurationError(
                 f"{_unknown_seed(variable, nearest)}; correct or remove it, because it seems meant "
                 "for a protection or an endpoint"

@@ -246,3 +246,11 @@ def test_a_protection_under_a_misspelled_key_is_not_left_off(name: str, spelling
     assert in_force(StoredSettings.from_wire(secret), now.kept, {}) == now
     secret["data"][name] = base64.b64encode(PROTECTIONS[name].default.encode()).decode()
     assert not in_force(StoredSettings.from_wire(secret), now.kept, {}).invalid
+
+
+def test_a_leftover_key_does_not_invalidate_a_seeded_protection() -> None:
+    secret = {"metadata": {"uid": "uid"}, "data": {f"{PROXY}.bak": ""}}
+    stored = StoredSettings.from_wire(secret)
+    now = in_force(stored, KeptSettings(), {settings.HTTPS_PROXY.seed_variable: PROXIED[PROXY]})
+    assert list(stored.misspelled.values()) == [PROXY]
+    assert (now.values[PROXY], now.invalid, now.blocked) == (PROXIED[PROXY], {}, {})

@@ -230,6 +230,7 @@ def test_a_misspelled_seed_maps_to_the_nearest_setting() -> None:
         "GPUSTACK_MODEL_ARTIFACT_OCI_REGISTRY",
         "GPUSTACK_MODEL_ARTIFACT_NOPROXY",
         "GPUSTACK_HF_ENDPOINT",
+        "GPUSTACK_MODEL_ARTIFACT_ENDPOINT",
         "GPUSTACK_CA_BUNDLE",
     ],
 )
@@ -244,3 +245,56 @@ def test_other_unknown_variables_are_only_reported() -> None:
     environment = dict.fromkeys([*unknown, *foreign], "1")
     settings.check_seeds(environment)
     assert list(settings.read_unknown_seeds(environment)) == unknown
+
+
+@pytest.mark.parametrize(
+    ("key", "meant"),
+    [
+        ("model-artifact-hf-endpoint", settings.HUGGING_FACE_ENDPOINT),
+        ("model-artifact-ms-endpoint", settings.MODEL_SCOPE_ENDPOINT),
+        ("model-artifact-s3-endpoint", settings.S3_ENDPOINTS),
+        ("model-artefact-ca-bundel", settings.CA_BUNDLE),
+        ("model-artifact-http-proxy", settings.HTTPS_PROXY),
+        ("model-store-signature-policy.yaml", settings.SIGNATURE_POLICY),
+        ("model-artifact-gcs-endpoint", None),
+        ("model-artifact-endpoint", None),
+        ("https-proxy", None),
+    ],
+)
+def test_a_misspelled_key_is_matched_without_the_shared_prefix(
+    key: str, meant: settings.Setting[str] | None
+) -> None:
+    assert settings.read_misspelled({"data": {key: ""}}) == ({key: meant.name} if meant else {})
+
+
+# The Settings of gpustack-operator that we lack. They share our Secret and the form of our seeds.
+_OPERATOR_SETTINGS = """
+    aws-efa-enabled container-namespace container-registry
+    forger-allowed-knowledge-pack-image-prefixes forger-allowed-runner-image-prefixes
+    forger-enable-device-aot-artifacts forger-enable-engine-plugin
+    forger-max-kernel-workspace-bytes image-pull-policy image-pull-secrets
+    instance-access-static-address instance-access-wildcard-dns
+    instance-general-resources-overcommit instance-host-path-volume-allowed
+    instance-persistent-volume-placement instance-privileged-allowed instance-ssh-server-image
+    instance-type-aware-cpu-manufacturer instance-type-derived-from-node
+    instance-type-drain-when-no-flavors instance-type-mixed-on-node kv-cache-backend-image
+    model-artifact-remote-delivery-policy model-deployment-kv-cache-dtype-owned
+    model-deployment-modelexpress-server-image model-deployment-router-image
+    model-deployment-router-proxy-image model-deployment-routing-sidecar-image
+    model-deployment-tcp-tw-reuse network-isolation-pod-cidrs node-management-manual
+    workload-fit-affinity
+"""
+_OTHER_VARIABLES = """
+    GPUSTACK_CONF_DIR GPUSTACK_DATA_DIR GPUSTACK_DELIVERY_BUILD GPUSTACK_MODEL_ARTIFACT_TIMEOUT
+    GPUSTACK_MODEL_TRANSFER_DELIVERY_POLICY GPUSTACK_MODEL_TRANSFER_TIMEOUT HTTP_PROXY HTTPS_PROXY
+    NO_PROXY no_proxy SSL_CERT_FILE MODEL_MANAGER_CACHE_ROOT MODEL_MANAGER_KUBELET_DIR
+"""
+
+
+def test_names_that_others_use_are_not_taken_for_misspellings() -> None:
+    keys = _OPERATOR_SETTINGS.split()
+    assert settings.read_misspelled({"data": dict.fromkeys(keys, "")}) == {}
+    seeds = [f"GPUSTACK_{key.upper().replace('-', '_')}" for key in keys]
+    environment = dict.fromkeys([*seeds, *_OTHER_VARIABLES.split()], "x")
+    settings.check_seeds(environment)
+    assert not any(settings.read_unknown_seeds(environment).values())
