@@ -21,15 +21,6 @@ spec:
             matchLabels:
               {{- include "gpustack-delivery.selector" . | nindent 14 }}
               app.kubernetes.io/component: worker
-        {{- if .Values.monitoring.podMonitor.enabled }}
-        # Prometheus Pods of the Prometheus Operator, in any namespace.
-        - namespaceSelector: {}
-          podSelector:
-            matchExpressions:
-              - key: app.kubernetes.io/name
-                operator: In
-                values: [prometheus, prometheus-agent]
-        {{- end }}
         {{- with .Values.modelManager.networkPolicy.scrapers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -140,11 +140,12 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
         }
     },
     "watched": {
+        "modelManager": {"networkPolicy": {"scrapers": [{"podSelector": {}}]}},
         "monitoring": {
             "podMonitor": {"enabled": True, "interval": "30s", "labels": {"release": "stack"}},
             "rules": {"enabled": True, "labels": {"release": "stack"}, "runbook": "http://a/b"},
             "dashboard": {"enabled": True, "annotations": {"grafana_folder": "GPUs"}},
-        }
+        },
     },
     "the plugin alone, watched": {
         "worker": {"enabled": False},

@@ -22,7 +22,8 @@ worker:
   extraArgs: &flags [--seconds, 30]
 modelManager:
   {podLabels: *labels, podAnnotations: *labels, env: *env, extraArgs: *flags, maxUnavailable: "2",
-   kubeletDir: /data/kubelet/, rootPath: /data//kubelet/models/, requiredMount: /data/}
+   kubeletDir: /data/kubelet/, rootPath: /data//kubelet/models/, requiredMount: /data/,
+   networkPolicy: {scrapers: [{podSelector: {}}]}}
 monitoring:
   podMonitor: {enabled: true, labels: *labels}
   rules: {enabled: true, labels: *labels}
@@ -38,7 +39,8 @@ worker:
   extraArgs: &flags [--seconds, "30"]
 modelManager:
   {podLabels: *labels, podAnnotations: *labels, env: *env, extraArgs: *flags, maxUnavailable: 2,
-   kubeletDir: /data/kubelet, rootPath: /data/kubelet/models, requiredMount: /data}
+   kubeletDir: /data/kubelet, rootPath: /data/kubelet/models, requiredMount: /data,
+   networkPolicy: {scrapers: [{podSelector: {}}]}}
 monitoring:
   podMonitor: {enabled: true, labels: *labels}
   rules: {enabled: true, labels: *labels}
@@ -65,6 +67,7 @@ REFUSED: Final = {
     "modelManager.maxUnavailable=many": "a percentage",
     "modelManager.startupTaint=not-ready=true:NoExecute": "without its value and effect",
     "modelManager.env={HTTP_PROXY: proxy}": "must be a list",
+    "monitoring.podMonitor.enabled=true": "needs modelManager.networkPolicy.scrapers",
     "monitoring.podMonitor.interval=30": "with its unit",
     "monitoring.rules.runbook=wiki.example/alerts": "begins with http",
     "monitoring.rules.labels={app.kubernetes.io/name: mine}": "the chart's own label",
@@ -72,6 +75,8 @@ REFUSED: Final = {
     "worker.resources.limits.memory=1GB": "such as 512Mi",
     "worker.resources.limits.memory=${MEMORY}": "such as 512Mi",
     "worker.env=[{name: HF_ENDPOINT}]": "put GPUSTACK_MODEL_ARTIFACT_HUGGINGFACE_ENDPOINT into",
+    "worker.env=[{name: HUGGINGFACE_ENDPOINT}]": "ARTIFACT_HUGGINGFACE_ENDPOINT into",
+    "worker.env=[{name: MODELSCOPE_ENDPOINT}]": "ARTIFACT_MODELSCOPE_ENDPOINT into",
     "worker.env=[{name: AWS_CA_BUNDLE}]": "put GPUSTACK_MODEL_ARTIFACT_CA_BUNDLE into",
     "modelManager.env=[{name: MODELSCOPE_DOMAIN}]": "MODELSCOPE_ENDPOINT into worker.env",
     "global.imageRegistery=mirror.example": "set global.imageRegistry",

@@ -16,11 +16,14 @@ from tests.repository.tree import ROOT
 ALERTS: Final = CHART / "monitoring" / "alerts.yaml"
 DASHBOARD: Final = CHART / "monitoring" / "dashboard.json"
 EVERYTHING: Final = {
+    "modelManager": {
+        "networkPolicy": {"scrapers": [{"podSelector": {"matchLabels": {"app": "prometheus"}}}]}
+    },
     "monitoring": {
         "podMonitor": {"enabled": True},
         "rules": {"enabled": True, "runbook": "https://wiki.example/alerts"},
         "dashboard": {"enabled": True},
-    }
+    },
 }
 
 

@@ -25,7 +25,11 @@ _CONNECTIONS: Final = {
     for client, port in product(clients.split(", "), ports.split(", "))
 }
 _OPEN, _NARROW, _MESH = map(yaml.safe_load, re.findall(r"(?s)```yaml\n(.*?)```", _PAGE))
-_MONITORED: Final = {"monitoring": {"podMonitor": {"enabled": True}}}
+_MONITORING: Final = {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}
+_MONITORED: Final[Json] = {
+    "monitoring": {"podMonitor": {"enabled": True}},
+    "modelManager": {"networkPolicy": {"scrapers": [{"namespaceSelector": _MONITORING}]}},
+}
 _DENY_ALL: Final = {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}
 _WORKLOADS: Final = {"Deployment": "worker", "DaemonSet": "plugin", "Job": "uninstall Job"}
 
@@ -46,7 +50,7 @@ _OTHERS: Final = {
     "source": Party("192.0.2.10"),
     "DNS": Party(namespace="kube-system"),
     "Prometheus": Party(namespace="monitoring", labels={"app.kubernetes.io/name": "prometheus"}),
-    "tenant": Party(namespace="team"),
+    "tenant": Party(namespace="team", labels={"app.kubernetes.io/name": "prometheus"}),
     "neighbour": Party(namespace=NAMESPACE),
 }
 
@@ -161,9 +165,9 @@ def test_the_policies_follow_changed_ports() -> None:
     values = {
         "worker": {"webhookPort": 8443},
         "publicApi": {"port": 8444},
-        "modelManager": {"securePort": 7000, "port": 7001},
+        "modelManager": _MONITORED["modelManager"] | {"securePort": 7000, "port": 7001},
     }
-    release = Release(values | _OPEN | _MONITORED, _DENY_ALL)
+    release = Release(_OPEN | _MONITORED | values, _DENY_ALL)
     moved = {9443: 8443, 32444: 7000, 32445: 7001}
     for client, server, port in (*_CONNECTIONS, ("API server", "worker", 8444)):
         assert release.allows(client, server, moved.get(port, port)), (client, server, port)

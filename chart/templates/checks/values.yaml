@@ -73,7 +73,7 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- end }}
 {{- end }}
 {{- /* With these mistakes, traffic would go past the mirror or the limit that the administrator means to set. */}}
-{{- $seeds := dict "HF_ENDPOINT" "HUGGINGFACE_ENDPOINT" "MODELSCOPE_DOMAIN" "MODELSCOPE_ENDPOINT" "AWS_ENDPOINT_URL" "S3_ENDPOINTS" "AWS_ENDPOINT_URL_S3" "S3_ENDPOINTS" "AWS_ENDPOINT_URL_STS" "S3_ENDPOINTS" "REQUESTS_CA_BUNDLE" "CA_BUNDLE" "CURL_CA_BUNDLE" "CA_BUNDLE" "AWS_CA_BUNDLE" "CA_BUNDLE" }}
+{{- $seeds := dict "HF_ENDPOINT" "HUGGINGFACE_ENDPOINT" "HUGGINGFACE_ENDPOINT" "HUGGINGFACE_ENDPOINT" "MODELSCOPE_DOMAIN" "MODELSCOPE_ENDPOINT" "MODELSCOPE_ENDPOINT" "MODELSCOPE_ENDPOINT" "AWS_ENDPOINT_URL" "S3_ENDPOINTS" "AWS_ENDPOINT_URL_S3" "S3_ENDPOINTS" "AWS_ENDPOINT_URL_STS" "S3_ENDPOINTS" "REQUESTS_CA_BUNDLE" "CA_BUNDLE" "CURL_CA_BUNDLE" "CA_BUNDLE" "AWS_CA_BUNDLE" "CA_BUNDLE" }}
 {{- range $part := list "worker" "modelManager" }}
 {{- range (get $.Values $part).env }}
 {{- if hasKey $seeds .name }}
@@ -89,6 +89,12 @@ The schema has no required keys, so that editors can validate partial values fil
 {{- range $key, $given := .Values.networkPolicy }}
 {{- if and $given (ne (toJson $given) "[{}]") (not $.Values.modelManager.networkPolicy.enabled) }}
 {{- fail (printf "networkPolicy.%s has no effect while modelManager.networkPolicy.enabled is false; remove one of them" $key) }}
+{{- end }}
+{{- end }}
+{{- /* Any Pod can label itself as Prometheus, so only the administrator can say which to admit. */}}
+{{- with .Values.modelManager }}
+{{- if and $.Values.monitoring.podMonitor.enabled .enabled .networkPolicy.enabled (not .networkPolicy.scrapers) }}
+{{- fail "monitoring.podMonitor.enabled needs modelManager.networkPolicy.scrapers, or Prometheus cannot reach the plugins; name its namespace, as in [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]" }}
 {{- end }}
 {{- end }}
 {{- range .Values.worker.extraArgs }}
