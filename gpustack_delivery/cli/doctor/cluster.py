@@ -6,6 +6,7 @@ The checks of the API server, the webhooks and the public API are also defined h
 import json
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Final
@@ -14,12 +15,14 @@ from gpustack_delivery.api_types.resources import (
     MODEL_ARTIFACTS,
     MUTATING_WEBHOOKS,
     VALIDATING_WEBHOOKS,
+    Resource,
 )
 from gpustack_delivery.cli.doctor.certificate import check_certificate
 from gpustack_delivery.cli.doctor.controllers import check_controllers
 from gpustack_delivery.cli.doctor.definitions import check_definitions
 from gpustack_delivery.cli.doctor.finding import (
     Finding,
+    NoticeError,
     ProblemError,
     check,
     check_each,
@@ -63,6 +66,7 @@ from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.kube.responses import decode, error_of
 from gpustack_delivery.ports import Clock, ForwardedRequest
 from gpustack_delivery.worker.public_api.registration import API_SERVICES
+from gpustack_delivery.worker.public_api.writes.as_caller import HIDDEN_USER
 
 _TIMEOUT_SECONDS: Final = 15.0
 _MAX_SKEW_SECONDS: Final = 60
@@ -71,7 +75,7 @@ _PUBLIC_APIS: Final = ("v1.worker.gpustack.ai", "v1.gpustack.ai")
 
 
 def check_cluster(kube: KubeClient, clock: Clock, namespace: str) -> Iterator[Finding]:
-    """Check an installation; the webhook check creates a dry-run ModelArtifact in `namespace`."""
+    """Check an installation; two checks create a dry-run ModelArtifact in `namespace`."""
     server = check("API server", partial(_version, kube))
     yield server
     if not server.ok:
@@ -124,7 +128,7 @@ def _check_worker(
         yield from check_each("Settings", partial(check_settings, installation, objects, worker))
         yield check("certificate", partial(check_certificate, kube, worker, now))
         yield check("webhooks", partial(_webhooks, kube, installation, namespace))
-    yield check("public API", partial(_public_api, installation))
+    yield check("public API", partial(_public_api, installation, namespace))
 
 
 def _version(kube: KubeClient) -> str:
@@ -174,22 +178,9 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
         if not any(MODEL_ARTIFACTS.group in rule["apiGroups"] for rule in rules):
             raise installation.lost(f"there is no {kind.kind} for our kinds")
     require_service(installation, found[0])
-    body = {
-        **MODEL_ARTIFACTS.type_meta,
-        "metadata": {"generateName": "doctor-", "namespace": namespace},
-        "spec": {
-            "source": {"huggingFace": {"repository": "gpustack/doctor", "revision": "main"}},
-            "allowPatterns": ["*.safetensors"],  # for the policy of docs/safe-formats.md
-        },
-    }
-    target = f"{MODEL_ARTIFACTS.path(namespace)}?dryRun=All"
-    headers = {"Content-Type": "application/json", "Accept": "application/json"}
-    request = ForwardedRequest("POST", target, headers, json.dumps(body).encode())
-    reply = kube.forward(request, timeout_seconds=_TIMEOUT_SECONDS)
-    raw = reply.read()
-    if reply.status < 300:
+    error = _try_to_create(kube, MODEL_ARTIFACTS, namespace)
+    if error is None:
         return "they answer"
-    error = error_of(reply.status, raw)
     if lacks_permission(error):
         raise error
     if "failed calling webhook" in error.detail and MODEL_ARTIFACTS.group in error.detail:
@@ -200,7 +191,27 @@ def _webhooks(kube: KubeClient, installation: Installation, namespace: str) -> s
     raise ProblemError(message, f"if only {namespace} is affected, choose another with --namespace")
 
 
-def _public_api(installation: Installation) -> str:
+def _try_to_create(kube: KubeClient, resource: Resource, namespace: str) -> KubeError | None:
+    """Create a ModelArtifact of one version in a dry run, and return the refusal, if any."""
+    body = {
+        **resource.type_meta,
+        "metadata": {"generateName": "doctor-", "namespace": namespace},
+        "spec": {
+            "source": {"huggingFace": {"repository": "gpustack/doctor", "revision": "main"}},
+            "allowPatterns": ["*.safetensors"],  # for the policy of docs/safe-formats.md
+        },
+    }
+    target = f"{resource.path(namespace)}?dryRun=All"
+    headers = {"Content-Type": "application/json", "Accept": "application/json"}
+    request = ForwardedRequest("POST", target, headers, json.dumps(body).encode())
+    reply = kube.forward(request, timeout_seconds=_TIMEOUT_SECONDS)
+    raw = reply.read()
+    if reply.status < 300:
+        return None
+    return error_of(reply.status, raw)
+
+
+def _public_api(installation: Installation, namespace: str) -> str:
     """Check the APIServices: an unavailable one blocks the deletion of every namespace."""
     found = 0
     kube = installation.kube
@@ -222,6 +233,14 @@ def _public_api(installation: Installation) -> str:
     served = worker and serves_public_api(worker)
     if served and found < len(_PUBLIC_APIS):
         raise installation.lost("the worker serves the public API, but an APIService is absent")
-    if found:
-        return "available"
-    return "not installed"
+    if not found:
+        return "not installed"
+    refusal = _try_to_create(kube, replace(MODEL_ARTIFACTS, version="v1"), namespace)
+    if refusal and HIDDEN_USER in refusal.detail:
+        raise NoticeError(
+            "it refuses your writes of v1, and may refuse those of tools that use the preferred "
+            f"version, such as Velero's restore and Argo CD's prune: {refusal.detail}",
+            "have them write v1alpha1, or set publicApi.enabled=false; for other ways, see "
+            "docs/public-api.md#if-the-worker-refuses-a-write",
+        )
+    return "available"

@@ -8,6 +8,7 @@ import pytest
 
 from emulator.contracts import Json
 from spec_tests.observe import UserClient
+from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.installed.installation import API, NAMESPACE, PUBLIC, Installation, installed
 from tests.user_checks import ARTIFACTS, SECRETS, artifact, policy, rights, webhook
 
@@ -15,6 +16,7 @@ GUEST = "guest"
 COLLEAGUE = "colleague"
 ROBOT = "system:serviceaccount:team-a:robot"
 CLEANER = "system:serviceaccount:kube-system:namespace-controller"
+WORKER = f"system:serviceaccount:{NAMESPACE}:gpustack-delivery-worker"
 EDITOR = "editor-of-settings"
 IS_WELCOME = f"!(request.userInfo.username in ['{GUEST}', '{ROBOT}'])"
 SETTING = f"/apis/gpustack.ai/v1/namespaces/{NAMESPACE}/settings/model-store-high-watermark"
@@ -41,7 +43,7 @@ class Lab:
             yield
         finally:
             for one in objects:
-                self.cluster.client.delete(one["apiVersion"], one["kind"], one["metadata"]["name"])
+                self.cluster.client.delete(one["apiVersion"], one["kind"], **one["metadata"])
 
     def as_user(self, user: str) -> UserClient:
         return UserClient(self.cluster.kubeconfig(), user, {})
@@ -132,3 +134,28 @@ def test_a_setting_gives_no_way_around_a_check_of_its_secret(lab: Lab) -> None:
         assert not lab.edit_setting(GUEST, "82")
         assert not lab.edit_setting(EDITOR, "83")
         assert lab.edit_setting(COLLEAGUE, "84") == lab.impersonates
+
+
+def test_the_right_that_a_refusal_names_lets_one_service_account_write(lab: Lab) -> None:
+    role, binding = rights("act-as-robot", ("", "serviceaccounts"), [WORKER])
+    role["rules"][0] |= {"verbs": ["impersonate"], "resourceNames": ["robot"]}
+    role["kind"] = binding["roleRef"]["kind"] = "Role"
+    binding["kind"] = "RoleBinding"
+    role["metadata"]["namespace"] = binding["metadata"]["namespace"] = "team-a"
+    with lab.guarded_by(webhook(ARTIFACTS, f"request.userInfo.username == '{ROBOT}'")):
+        _, message = lab.write(ROBOT, "create")
+        if not lab.impersonates:
+            assert '"impersonate" on serviceaccounts/robot in the namespace team-a:' in message
+        with lab.guarded_by([role, binding]):
+            assert lab.write(ROBOT, "create")[0] == 201
+            assert lab.write(ROBOT, "delete")[0] == 200
+            assert lab.write(GUEST, "create")[0] >= 400
+
+
+def test_doctor_warns_of_refused_writes(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
+    """Its user is in system:masters, as whom the worker may not act in any version."""
+    assert run_doctor(lab.cluster, capsys)["public API"] == ""
+    with lab.guarded_by(webhook(ARTIFACTS, IS_WELCOME)):
+        finding = run_doctor(lab.cluster, capsys)["public API"]
+    assert "refuses your writes of v1" in finding
+    assert "ValidatingWebhookConfiguration no-guests" in finding

@@ -18,9 +18,11 @@ from gpustack_delivery.worker.public_api.statuses import StatusError
 from gpustack_delivery.worker.public_api.writes.user_checks import UserChecks, Write
 
 TIMEOUT_SECONDS: Final = 30.0
+HIDDEN_USER: Final = "may judge who makes this write, and would not see you"
+"""The words by which `doctor` recognizes the refusal."""
 _OPERATIONS: Final = {"POST": "CREATE", "PUT": "UPDATE", "PATCH": "UPDATE", "DELETE": "DELETE"}
 _NO_IMPERSONATION: Final = re.compile(r'is forbidden: User "[^"]*" cannot impersonate')
-_ACCOUNT: Final = re.compile(r"system:serviceaccount:([^:]+):[^:]+")
+_ACCOUNT: Final = re.compile(r"system:serviceaccount:([^:]+):([^:]+)")
 # They always use the preferred version. If we refused them, namespaces could not be deleted.
 _CLEANERS: Final = frozenset(
     {
@@ -58,7 +60,8 @@ class CallerWrites:
         except StatusError as refusal:
             if not _NO_IMPERSONATION.search(str(refusal)):
                 raise
-        return self._as_the_worker(request, resource, namespace, "the worker may not act as you")
+        why = f'the worker lacks the verb "impersonate" on {_identity(self.caller)}'
+        return self._as_the_worker(request, resource, namespace, why)
 
     def create(self, resource: Resource, body: Json, namespace: str) -> Json:
         """Create an object that stores a Setting."""
@@ -103,8 +106,9 @@ class CallerWrites:
             if not resource.group:
                 direct = f"the {resource.kind}"
             message = (
-                f"the {check} may judge who makes this write, and would not see you, because "
-                f"{why}: write {direct} directly, or see docs/public-api.md"
+                f"the {check} {HIDDEN_USER}, because {why}: write {direct} directly, or have an "
+                "administrator grant that or set publicApi.enabled=false; docs/public-api.md "
+                "says what each costs"
             )
             raise StatusError(403, "Forbidden", message)
         return self._send(request)
@@ -123,8 +127,7 @@ def impersonation(user: AuthenticatedUser) -> tuple[tuple[str, str], ...]:
     Constrained impersonation takes a ServiceAccount only by its name, and adds its usual groups.
     """
     headers = [("Impersonate-User", user.username)]
-    account = _ACCOUNT.fullmatch(user.username)
-    if account and set(user.groups) == _account_groups(account[1]):
+    if _is_plain_account(user):
         return tuple(headers)
     headers += [("Impersonate-Group", group) for group in user.groups]
     if user.uid:
@@ -134,8 +137,23 @@ def impersonation(user: AuthenticatedUser) -> tuple[tuple[str, str], ...]:
     return tuple(headers)
 
 
-def _account_groups(namespace: str) -> set[str]:
-    return {"system:authenticated", "system:serviceaccounts", f"system:serviceaccounts:{namespace}"}
+def _is_plain_account(user: AuthenticatedUser) -> bool:
+    """Return whether a user is a ServiceAccount with just its usual groups."""
+    account = _ACCOUNT.fullmatch(user.username)
+    if not account:
+        return False
+    groups = {"system:serviceaccounts", f"system:serviceaccounts:{account[1]}"}
+    return set(user.groups) == {"system:authenticated", *groups}
+
+
+def _identity(user: AuthenticatedUser) -> str:
+    """Name the RBAC resources that the API server checks before it lets anybody act as a user."""
+    subject = f"users/{user.username}"
+    if account := _ACCOUNT.fullmatch(user.username):
+        subject = f"serviceaccounts/{account[2]} in the namespace {account[1]}"
+    if _is_plain_account(user):
+        return subject
+    return f"{subject} or on its groups, uids or userextras"
 
 
 def _request(method: str, path: str, content_type: str, body: Json) -> ForwardedRequest:
