@@ -86,7 +86,8 @@ def test_wrong_values_are_refused(wrong: Mapping[str, Any]) -> None:
 def test_every_value_has_an_effect() -> None:
     switches = {"enabled": True}
     monitoring = dict.fromkeys(DEFAULTS["monitoring"], switches)
-    base = {"volumeWebhook": switches, "monitoring": monitoring}
+    scraped = {"networkPolicy": {"scrapers": [{"namespaceSelector": {}}]}}
+    base = {"volumeWebhook": switches, "monitoring": monitoring, "modelManager": scraped}
     before = ours(base)
     for path, value in _changes(DEFAULTS):
         change: Any = _OTHER_VALUES.get(".".join(path), value)

@@ -128,7 +128,7 @@ def _check_worker(
         yield from check_each("Settings", partial(check_settings, installation, objects, worker))
         yield check("certificate", partial(check_certificate, kube, worker, now))
         yield check("webhooks", partial(_webhooks, kube, installation, namespace))
-    yield check("public API", partial(_public_api, installation, namespace))
+    yield check("public API", partial(_public_api, kube, installation, namespace))
 
 
 def _version(kube: KubeClient) -> str:
@@ -211,10 +211,9 @@ def _try_to_create(kube: KubeClient, resource: Resource, namespace: str) -> Kube
     return error_of(reply.status, raw)
 
 
-def _public_api(installation: Installation, namespace: str) -> str:
+def _public_api(kube: KubeClient, installation: Installation, namespace: str) -> str:
     """Check the APIServices: an unavailable one blocks the deletion of every namespace."""
     found = 0
-    kube = installation.kube
     for name in _PUBLIC_APIS:
         service = get_or_none(kube, API_SERVICES, name)
         if service is None:
