@@ -78,6 +78,11 @@ class NodeHealth:
         return reported.possibly_stale if self.available else ()
 
     @property
+    def is_dead(self) -> bool:
+        """Return whether the node is down or has no plugin, and its grace period is over."""
+        return not self.available and self.outage in {NODE_DOWN, NO_PLUGIN}
+
+    @property
     def trouble(self) -> str | None:
         """Return why the node gets no new model, in words for tenants, or None.
 

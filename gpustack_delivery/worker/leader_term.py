@@ -93,7 +93,7 @@ class LeaderTerm:
         sources = ArtifactSources(kube, self._informers, clients, events, clock, keys)
         digest_index = DigestIndex(self._informers)
         nodes = NodeJudge(context)
-        shares = Shares(context, digest_index)
+        shares = Shares(context, digest_index, nodes)
         self._controllers: list[LeaderComponent] = [
             nodes,
             NodeStores(context),

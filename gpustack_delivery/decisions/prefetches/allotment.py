@@ -6,7 +6,11 @@ source of pins and of the nodes that get a warm-up Pod.
 
 The unit is a *copy*, one digest on one node, which counts once however many prefetches ask for it.
 Copies that no prefetch of the namespace asks for do not count, or other tenants' Pods could take a
-namespace's pins away. A copy that fits keeps its place for as long as it fits.
+namespace's pins away. A copy that fits keeps its place for as long as it fits, unless its node
+dies before it has begun.
+
+A lapsed copy stays on its disk. Its own prefetch therefore warms no other node in its place, or a
+TTL would carry the model across the whole pool.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -36,9 +40,10 @@ class Request:
         size_bytes: 0 while it is unknown. No node has the model then, so none can copy it.
         targets: the nodes that the placement selects within the binding's stores.
         outside: the other nodes that it selects.
-        lapsed: the nodes whose copy is past its TTL, and so needs no place.
+        lapsed: the nodes whose copy is past its TTL, and so leaves its place to other prefetches.
         entries: what nodes report about the digest.
         pinned_now: the targets on which the digest is pinned already.
+        dead: the targets that are down, or have no plugin.
     """
 
     prefetch: ModelPrefetch
@@ -50,6 +55,7 @@ class Request:
     lapsed: NodeNames = frozenset()
     entries: Mapping[str, ModelEntry] = field(default_factory=dict)
     pinned_now: NodeNames = frozenset()
+    dead: NodeNames = frozenset()
 
     @property
     def wanted(self) -> NodeNames:
@@ -111,10 +117,13 @@ def allot(requests: Sequence[Request], last: Mapping[str, Share]) -> dict[str, S
     sizes: dict[str | None, int] = {}
     for request in requests:  # an artifact with only an expected digest may not know the size
         sizes[request.digest] = max(sizes.get(request.digest, 0), request.size_bytes)
-    requests = [replace(one, size_bytes=sizes[one.digest]) for one in requests]
+    requests = [
+        replace(one, size_bytes=sizes[one.digest], lapsed=one.lapsed & one.targets)
+        for one in requests
+    ]
     allotted: dict[str, set[str]] = {one.prefetch.metadata.name: set() for one in requests}
-    for request, node in _by_precedence(requests, last):
-        if budget.take(request, node):
+    for request, node, is_new in _by_precedence(requests, last):
+        if budget.take(request, node, spare_copies=len(request.lapsed) if is_new else 0):
             allotted[request.prefetch.metadata.name].add(node)
     return {
         name: _share(request, frozenset(nodes))
@@ -145,29 +154,35 @@ def _share(request: Request, allotted: NodeNames) -> Share:
         outside=request.outside,
         allotted=allotted,
         over_budget=request.wanted - allotted,
-        lapsed=request.lapsed & request.targets,
+        lapsed=request.lapsed,
         pins=request.pins,
     )
 
 
 def _by_precedence(
     requests: Sequence[Request], last: Mapping[str, Share]
-) -> Iterator[tuple[Request, str]]:
-    """Yield every wanted copy, in the order in which copies get a place.
+) -> Iterator[tuple[Request, str, bool]]:
+    """Yield every wanted copy, in the order in which copies get a place, and whether it is new.
 
     First come those that had a place. A new leader has no previous shares, and recognises them by
     their pins, and next by the nodes' reports. Those may be another namespace's doing, so
-    prefetches whose status says that they did not fit go last among equals.
+    prefetches whose status says that they did not fit go last among equals. Dead nodes without
+    a copy get only what is left.
     """
-    ranks: tuple[list[tuple[Request, str]], ...] = ([], [], [], [])
+    ranks: tuple[list[tuple[Request, str, bool]], ...] = ([], [], [], [], [])
     for request in sorted(requests, key=lambda one: (_was_short(one), one.prefetch.metadata.name)):
         kept = _kept(request, last.get(request.prefetch.metadata.name))
         pinned = request.pinned_now if request.pins else frozenset()
         ready = {node for node, one in request.entries.items() if one.state is ModelState.READY}
+        held = frozenset(request.entries)
         left = request.wanted
-        for rank, nodes in zip(ranks, (kept, pinned, request.entries.keys(), left), strict=True):
-            found = left.intersection(nodes)
-            rank += [(request, node) for node in (*sorted(found & ready), *sorted(found - ready))]
+        new = left - kept - pinned - held
+        idle = request.dead - held
+        groups = (kept - idle, pinned - idle, held, new - idle, idle)
+        for rank, nodes in zip(ranks, groups, strict=True):
+            found = left & nodes
+            ordered = (*sorted(found & ready), *sorted(found - ready))
+            rank += [(request, node, node in new) for node in ordered]
             left -= found
     for rank in ranks:
         yield from rank
@@ -197,14 +212,14 @@ class _Budget:
         self._room = {quota: quota for quota in quotas}
         self._copies: dict[int, set[tuple[str | None, str]]] = {one: set() for one in self._room}
 
-    def take(self, request: Request, node: str) -> bool:
-        """Charge a copy, unless it does not fit; return whether it has a place."""
+    def take(self, request: Request, node: str, *, spare_copies: int) -> bool:
+        """Charge a copy if it fits beside `spare_copies` more; return whether it has a place."""
         if request.binding is None:
             return False
         copy = request.digest, node
         own = request.binding.quota_bytes
         charged = [one for one, paid in self._copies.items() if one >= own and copy not in paid]
-        if any(self._room[quota] < request.size_bytes for quota in charged):
+        if any(self._room[quota] < request.size_bytes * (1 + spare_copies) for quota in charged):
             return False
         for quota in charged:
             self._room[quota] -= request.size_bytes

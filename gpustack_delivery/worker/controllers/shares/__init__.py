@@ -12,7 +12,7 @@ from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.node_store import ModelEntry
 from gpustack_delivery.api_types.prefetch import ModelPrefetch
 from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
-from gpustack_delivery.decisions.entitlement import is_withheld
+from gpustack_delivery.decisions.entitlement import is_entitled, is_withheld
 from gpustack_delivery.decisions.prefetches import allotment, retention
 from gpustack_delivery.decisions.prefetches.allotment import NodeNames, Share
 from gpustack_delivery.kube.informer import Key
@@ -21,6 +21,7 @@ from gpustack_delivery.worker.controllers.digest_index import DigestIndex
 from gpustack_delivery.worker.controllers.shares.pins import Pins
 from gpustack_delivery.worker.controllers.shares.targets import TargetNodes, active_nodes
 from gpustack_delivery.worker.informers import NodeFacts
+from gpustack_delivery.worker.node_health import NodeJudge
 
 _BATCH_SECONDS: Final = 1.0
 
@@ -31,10 +32,13 @@ class Shares(Reconciler):
     A namespace's shares are replaced as a whole, and only by its reconcile, so reads need no lock.
     """
 
-    def __init__(self, context: ControllerContext, digest_index: DigestIndex) -> None:
+    def __init__(
+        self, context: ControllerContext, digest_index: DigestIndex, nodes: NodeJudge
+    ) -> None:
         super().__init__(context, "shares", threads=2)
         informers = context.informers
         self._digest_index = digest_index
+        self._nodes = nodes
         self._targets = TargetNodes(informers)
         self._pins = Pins(context)
         self._shares: dict[str, dict[str, Share]] = {}
@@ -46,6 +50,7 @@ class Shares(Reconciler):
         informers.stores.subscribe(self._store_changed)
         informers.nodes.subscribe(self._node_changed)
         digest_index.subscribe(self._entry_changed)
+        nodes.subscribe(self._health_changed)
 
     def start(self) -> None:
         """Compute every share, and only then write pins; the informers must be synced."""
@@ -113,6 +118,10 @@ class Shares(Reconciler):
             if any(one.matches(old.labels) != one.matches(new.labels) for one in selectors):
                 self._enqueue_all()
 
+    def _health_changed(self, node: str) -> None:
+        for key in self.targeting(node):
+            self._enqueue(key, _BATCH_SECONDS)
+
     def _entry_changed(self, digest: str, old: ModelEntry | None, new: ModelEntry | None) -> None:
         """Notice a report that may tell a model's size, or that changes when a copy lapses."""
         if old and new and _entry_inputs(old) == _entry_inputs(new):
@@ -174,6 +183,12 @@ class Shares(Reconciler):
         entries = self._digest_index.possibly_stale(digest)
         reported = max((entry.size_bytes for entry in entries.values()), default=0)
         stores = {node: informers.node_stores.get(node) for node in targets}
+        pinned_now = frozenset(
+            node for node, store in stores.items() if store and digest in store.spec.pinned
+        )
+        lapsed = retention.lapsed(prefetch, entries, now)
+        if not is_entitled(artifact.status):  # until an upgrade judges it, it keeps what it has
+            selected = targets = targets & pinned_now.union(entries, lapsed)
         return allotment.Request(
             prefetch,
             binding,
@@ -181,11 +196,10 @@ class Shares(Reconciler):
             artifact.status.resolved.size_bytes or reported,
             targets,
             outside=selected - targets,
-            lapsed=retention.lapsed(prefetch, entries, now),
+            lapsed=lapsed,
             entries=entries,
-            pinned_now=frozenset(
-                node for node, store in stores.items() if store and digest in store.spec.pinned
-            ),
+            pinned_now=pinned_now,
+            dead=frozenset(node for node in targets if self._nodes.health(node).is_dead),
         )
 
     def _nodes_of(self, store_names: tuple[str, ...]) -> NodeNames:
@@ -215,7 +229,8 @@ def _prefetch_inputs(prefetch: ModelPrefetch) -> tuple[object, ...]:
 
 def _artifact_inputs(artifact: ModelArtifact) -> tuple[object, ...]:
     status = artifact.status
-    return status.resolved, allotment.entitled_digest(artifact), is_withheld(status)
+    digest = allotment.entitled_digest(artifact)
+    return status.resolved, digest, is_entitled(status), is_withheld(status)
 
 
 def _entry_inputs(entry: ModelEntry) -> tuple[object, ...]:

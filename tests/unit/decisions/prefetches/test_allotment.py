@@ -43,10 +43,29 @@ def test_a_pin_needs_retention_permission_and_digest(change: dict[str, Any]) -> 
     assert pinned_nodes(allot([request("x", "a", **change)], {}).values()) == {}
 
 
-def test_a_lapsed_copy_frees_its_place() -> None:
-    shares = allot([request("x", "abc", lapsed=frozenset("a"))], allot([request("x", "abc")], {}))
-    assert allotted(shares) == {"x": "bc"}
+@pytest.mark.parametrize("has_last_shares", [True, False])
+@pytest.mark.parametrize(
+    ("lapsed", "quota", "nodes"), [("a", 2, "b"), ("ab", 2, ""), ("ab", 3, "c")]
+)
+def test_a_lapse_warms_no_further_node(lapsed, quota, nodes, has_last_shares) -> None:
+    last = allot([request("x", "abcde")], {}) if has_last_shares else {}
+    later = request("x", "abcde", quota, lapsed=frozenset(lapsed))
+    assert allotted(allot([later], last)) == {"x": nodes}
+
+
+def test_a_lapsed_copy_leaves_its_place_to_another_prefetch() -> None:
+    other = request("y", "c", digest=OTHER)
+    before = allot([request("x", "ab"), other], {})
+    shares = allot([request("x", "ab", lapsed=frozenset("a")), other], before)
+    assert allotted(shares) == {"x": "b", "y": "c"}
     assert not shares["x"].over_budget
+
+
+def test_a_dead_node_without_a_copy_gets_only_a_spare_place() -> None:
+    before = allot([request("x", "abc")], {})
+    dead = request("x", "abc", dead=frozenset("ab"), entries={"b": entry()})
+    assert allotted(allot([dead], before)) == {"x": "bc"}
+    assert allotted(allot([request("x", "ab", dead=frozenset("a"))], {})) == {"x": "ab"}
 
 
 def test_a_smaller_quota_keeps_the_finished_copies() -> None:

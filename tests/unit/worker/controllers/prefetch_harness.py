@@ -35,7 +35,7 @@ def running(kube: EmulatedKube) -> ControllerHarness:
     run = ControllerHarness(kube)
     digest_index = DigestIndex(run.informers)
     nodes = NodeJudge(run.context)
-    shares = Shares(run.context, digest_index)
+    shares = Shares(run.context, digest_index, nodes)
     run.controllers += [
         nodes,
         Stores(run.context),

@@ -166,7 +166,7 @@ def test_an_expected_digest_is_prefetched_only_while_it_is_entitled() -> None:
     with running(kube) as run:
         for withheld, why, nodes in (
             ("Unknown", "Pending", []),
-            ("Unknown", "Upgrading", ["b", "c"]),
+            ("Unknown", "Upgrading", ["b"]),
             ("True", "NotEntitled", []),
             ("False", "Granted", ["b", "c"]),
             ("True", "NotEntitled", []),
@@ -177,6 +177,34 @@ def test_an_expected_digest_is_prefetched_only_while_it_is_entitled() -> None:
             told = "b: DigestMismatch" in str(status(kube, MODEL_PREFETCHES, "warm"))
             assert told is bool(nodes)
         assert reason(kube, MODEL_PREFETCHES, "warm", "Degraded") == "NotEntitled"
+
+
+def test_an_upgrade_keeps_the_pins_of_an_unjudged_artifact_and_adds_none() -> None:
+    kube = full_binding()
+    grant(kube, 3)
+    with running(kube) as run:
+        run.until(lambda: pinning(kube) == ["b", "c"])
+    fall_back(kube, "Unknown", "Upgrading")
+    join(kube, "a")
+    with running(kube) as run:
+        add_prefetch(kube, "late", placement={"nodeSelector": {"matchLabels": {"pool": "none"}}})
+        run.advance(5)
+        assert pinning(kube) == ["b", "c"]
+        assert reason(kube, MODEL_PREFETCHES, "late", "Degraded") == "NotEntitled"
+        fall_back(kube, "False", "Upgrading")
+        run.advance(5)
+        assert pinning(kube) == ["a", "b", "c"]
+
+
+def test_a_node_that_is_down_leaves_its_place_to_a_healthy_one() -> None:
+    kube = full_binding()
+    join(kube, "d")
+    with running(kube) as run:
+        run.until(lambda: pinning(kube) == ["b", "c"])
+        down = {"conditions": [{"type": "Ready", "status": "Unknown"}]}
+        kube.put(NODES, kube.stored(NODES, "b") | {"status": down})
+        run.advance(5)
+        assert pods(kube) == pinning(kube) == ["c", "d"]
 
 
 def test_an_expected_digest_is_charged_with_the_size_that_nodes_report() -> None:
