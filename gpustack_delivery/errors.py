@@ -170,6 +170,12 @@ class SourceError(ExternalError):
     foreign: bool = False
     """Whether a model hub's denial lacks the hub's own marks, so a proxy may have sent it."""
 
+    status: int | None = None
+    """The HTTP status of the response that caused the error, if one did."""
+
+    withheld: bool = False
+    """Whether a model hub answered a request for weights with something else, and not "later"."""
+
     path: str = ""
     """The file whose request failed, if the operation requested several files."""
 

@@ -58,6 +58,7 @@ _NO_RANGES: Final = frozenset({400, 416, 500, 501})
 _PREFIX_BYTES: Final = 8 << 10  # enough for the body of an error response
 _HTML_SUFFIXES: Final = (".html", ".htm")
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
+_FILE_ROUTE: Final = re.compile(r"/resolve/[0-9a-f]{40}/")
 
 unavailable: Final = partial(SourceError, ResolutionReason.SOURCE_UNAVAILABLE)
 invalid: Final = partial(SourceError, ResolutionReason.INVALID_MANIFEST)
@@ -302,14 +303,16 @@ def check_access(
     http: Http,
     url: str,
     token: Credential,
+    entry: ManifestEntry,
     refusal: Callable[[HttpResponse], SourceError],
     *,
     head_first: bool,
 ) -> HttpResponse:
     """Return the response by which a hub sends a file, or redirects to its download URL.
 
-    A mirror may answer a HEAD from its cache, so a 200 counts only for a GET. A redirect that just
-    passes the request on, to a repository's new name or to a mirror's upstream, is followed.
+    A redirect that is known to lead to the content is not followed, because the worker need not
+    reach the content host. Any other may lead to a filter's page or to a mirror's upstream, so the
+    answer behind it decides. That takes a GET, since a mirror may answer a HEAD from its cache.
 
     Rule: AR-REV-01.
 
@@ -318,23 +321,38 @@ def check_access(
         head_first: send a HEAD first, and skip the GET if it is refused or redirected to the file.
     """
     chain = RedirectChain(url, token)
-    name = "/" + url.rpartition("/")[2]
     while True:
         ask = head_file if head_first else _first_byte
-        response = _reject_login_or_proxy(ask(http, chain.url, chain.token), chain.url)
-        location = response.headers.get("Location", "")
-        if response.status >= 400 and not chain.trusted:  # it has not seen the credential
+        response = _reject_login_or_proxy(ask(http, chain.url, chain.token), url)
+        if not chain.trusted:  # the server has not seen the credential
             response = replace(response, left_origin=True)
+        if response.status >= 400 and response.left_origin:
             raise unexpected_response(response, f"HTTP {response.status}")
         if response.status >= 400:
             raise refusal(response)
-        if head_first and response.status < 300:
+        if _leads_to_content(response, entry):
+            return response
+        if head_first:
             head_first = False
-        elif not (location.endswith(name) and _follows(chain, response)):
-            break
-    if 200 < response.status < 300:
-        raise no_proof(response, f"HTTP {response.status}")
-    return response
+        elif response.status == 200:
+            return response
+        elif not _follows(chain, response):
+            raise no_proof(response, f"HTTP {response.status}")
+
+
+def _leads_to_content(response: HttpResponse, entry: ManifestEntry) -> bool:
+    """Return whether a response is a redirect that the hub itself ties to a file's content.
+
+    Hugging Face and its mirrors add the file's headers. ModelScope adds none, but the path is the
+    file's hash, split into folders. A query does not count: a filter repeats the blocked URL there.
+    """
+    path = response.headers.get("Location", "").partition("?")[0]
+    if response.status < 300 or not path:
+        return False
+    if entry.digest and entry.digest.rpartition(":")[2] in path.replace("/", ""):
+        return True
+    is_passed_on = _FILE_ROUTE.search(path) is not None
+    return not is_passed_on and any(name in response.headers for name in _FILE_HEADERS)
 
 
 def _follows(chain: RedirectChain, response: HttpResponse) -> bool:
@@ -372,6 +390,7 @@ def _stand_in(response: HttpResponse, what: str) -> SourceError:
 
 
 def _sent(response: HttpResponse, error: SourceError, cause: Cause | None) -> SourceError:
+    error.status = response.status
     return error.because(cause).in_public().at(_host(response.url), response.route)
 
 

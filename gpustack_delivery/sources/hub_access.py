@@ -29,6 +29,8 @@ _WEIGHTS: Final = re.compile(
     re.IGNORECASE,
 )
 _LARGE_BYTES: Final = 64 << 20  # more than any tokenizer, so weights of a format not named above
+# Unlike 202 or 5xx, these do not ask for patience. The exceptions are about a proxy or the timing.
+_FINAL_STATUSES: Final = frozenset({200, *range(300, 500)}) - {304, 407, 408, 421, 423, 425, 429}
 
 
 def proving_files(files: Iterable[ManifestEntry]) -> list[ManifestEntry]:
@@ -70,13 +72,17 @@ def prove_weights(
 
     def check(entry: ManifestEntry) -> None:
         by_head = head_first and entry is chosen[0]
-        response = check_access(http, url_of(entry), token, refusal, head_first=by_head)
+        response = check_access(http, url_of(entry), token, entry, refusal, head_first=by_head)
         if response.status == 200 and _has_another_size(response, entry.size_bytes):
             raise no_proof(response, "something other than the file")
 
     # One at a time, so that none is sent after a refusal, or past the end of a rate limit.
-    for entry in chosen:
-        for_each(check, [entry])
+    try:
+        for entry in chosen:
+            for_each(check, [entry])
+    except SourceError as error:
+        error.withheld = error.status in _FINAL_STATUSES and not error.pause_seconds
+        raise
 
 
 def _is_card(entry: ManifestEntry) -> bool:

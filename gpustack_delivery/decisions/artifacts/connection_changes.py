@@ -9,6 +9,7 @@ revoke it, so that the administrator has until the next one to undo the change.
 
 The fingerprint also says whether a model hub was asked for the weights, which releases up to 0.6.0
 did not do. An artifact without that mark is checked at the same pace, but a refusal counts at once.
+So do weights that the hub withholds in another way, for which a new artifact would not resolve.
 """
 
 import hashlib
@@ -29,6 +30,7 @@ from gpustack_delivery.decisions.artifacts.retry_delays import (
     refusal_delay,
     retry_delay,
 )
+from gpustack_delivery.errors import ResolutionReason
 
 # The Degraded reasons after a failed connection check. Only the first leads to a revocation.
 REFUSED_AFTER_CHANGE: Final = "RefusedAfterChange"
@@ -90,6 +92,21 @@ def describe(old: str | None, new: str | None, kind: SourceKind) -> str | None:
 def lacks_proof(connection: str | None, kind: SourceKind) -> bool:
     """Return whether a model hub has never been asked for an artifact's weights."""
     return kind.is_model_hub and WEIGHTS_PROVED not in (connection or "").split()
+
+
+def without_proof(failure: StepFailure, values: Mapping[str, str]) -> StepFailure:
+    """Return what a failure means for an artifact that was resolved without proof of its weights.
+
+    Withheld weights are a refusal then, as there is no earlier success for an outage to preserve.
+    The listing that came just before rules out a captive portal, but not a filtering proxy, so they
+    stay an outage if the Settings ask for the hub's own refusal.
+    """
+    if not failure.withheld or failure.reason in resolution.REVOKING:
+        return failure
+    if settings.needs_own_refusal(values):
+        return failure
+    message = f"the hub lists the model, but has never sent its weights: {failure.message}"
+    return replace(failure, reason=ResolutionReason.ACCESS_DENIED, message=message)
 
 
 def after(change: str | None, failure: StepFailure) -> StepFailure:

@@ -18,6 +18,8 @@ class StepFailure:
         reached: True if the artifact would have fallen back to its expected digest, had the hub not
             responded.
         foreign: True for a model hub's denial that lacks the hub's own marks.
+        withheld: True if a model hub listed the files, but answered a request for the weights with
+            something else.
         public: the message without anything about this artifact, if the source's client has one.
     """
 
@@ -28,6 +30,7 @@ class StepFailure:
     pause_seconds: float = 0.0
     reached: bool = False
     foreign: bool = False
+    withheld: bool = False
     cause: Cause | None = None
     public: str = ""
 

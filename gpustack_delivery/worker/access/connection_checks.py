@@ -99,7 +99,7 @@ class ConnectionChecks:
         self._round = _Round(self._clock.monotonic(), artifacts)
 
     def advance(
-        self, artifact: ModelArtifact, source: RemoteSource, change: str | None
+        self, artifact: ModelArtifact, source: RemoteSource, change: str | None, *, unproved: bool
     ) -> ConnectionCheckResult:
         """Try an artifact's connection if its turn has come; `change` names what has changed.
 
@@ -132,13 +132,14 @@ class ConnectionChecks:
         if answer.failure is None:
             return ConnectionCheckResult(status, passed=True)
         wait = max(answer.valid_until - self._clock.monotonic(), 0.0)
-        if change is None:
-            refusal = answer.failure if answer.failure.reason in REVOKING else None
-            return ConnectionCheckResult(status, wait, refusal=refusal)
         values = self._context.settings.values()
+        failure = changes.without_proof(answer.failure, values) if unproved else answer.failure
+        if change is None:
+            refusal = failure if failure.reason in REVOKING else None
+            return ConnectionCheckResult(status, wait, refusal=refusal)
         status = changes.with_failed_check(
             artifact,
-            changes.after(change, answer.failure),
+            changes.after(change, failure),
             self._clock.now(),
             REVALIDATE_INTERVAL.value(values),
             keeps=keeps_refused(values),

@@ -95,12 +95,15 @@ def test_access_to_a_renamed_repository_is_checked_at_its_new_name(
 
 
 @every_check
+@pytest.mark.parametrize("query", ["", "download=true"])
 def test_a_redirect_to_the_upstream_neither_proves_nor_denies_access(
-    hub: SourceClient, web: responses.RequestsMock, check: Callable[[SourceClient], None]
+    hub, web, check, query
 ) -> None:
     """If a mirror redirects to another hub, which gets no token, a 401 there is an outage."""
     url = hub.file_url(NAME, COMMIT, WEIGHTS)
     upstream = url.replace(HUB, "https://hub.example")
+    if query:
+        upstream += ("&" if "?" in url else "?") + query
     answer(web, url, 308, Location=upstream)
     answer(web, upstream, 401)
     assert reason_of(check, hub) is UNAVAILABLE
@@ -115,6 +118,55 @@ def test_an_answer_of_another_size_proves_nothing(hub, web, check, headers) -> N
     """A mirror may send a Git LFS pointer, or an error text with HTTP 200."""
     answer(web, hub.file_url(NAME, COMMIT, WEIGHTS), 200, **headers)
     assert reason_of(check, hub) is UNAVAILABLE
+
+
+@every_check
+@pytest.mark.parametrize(
+    "page", [f"{HUB}/blocked.html", f"https://filter.example/block?url=/{'b' * 64}"]
+)
+def test_a_redirect_to_a_page_proves_nothing(hub, web, check, page) -> None:
+    answer(web, hub.file_url(NAME, COMMIT, WEIGHTS), 302, Location=page.removeprefix(HUB))
+    web.get(page, body="<html>", content_type="text/html")
+    with pytest.raises(SourceError) as raised:
+        check(hub)
+    assert (raised.value.reason, raised.value.withheld) == (UNAVAILABLE, True)
+
+
+@every_check
+@pytest.mark.parametrize("size", [WEIGHTS.size_bytes, 134])
+def test_an_unknown_redirect_is_judged_by_the_size_behind_it(hub, web, check, size) -> None:
+    signed = "https://storage.example/signed"
+    answer(web, hub.file_url(NAME, COMMIT, WEIGHTS), 302, Location=signed)
+    web.get(signed, status=206, headers={"Content-Range": f"bytes 0-0/{size}"})
+    if size == WEIGHTS.size_bytes:
+        check(hub)
+    else:
+        assert reason_of(check, hub) is UNAVAILABLE
+    assert web.calls[-1].request.url == signed
+
+
+def test_a_redirect_that_names_the_content_needs_no_route_to_its_host(hub, web) -> None:
+    headers = {"Location": f"https://cdn.example/lfs-objects/bb/bb/{'b' * 60}?auth_key=1"}
+    if isinstance(hub, HuggingFace):
+        headers = {"Location": "https://cdn.example/signed", "X-Repo-Commit": COMMIT}
+    answer(web, hub.file_url(NAME, COMMIT, WEIGHTS), 302, **headers)
+    hub.prove(NAME, COMMIT, [WEIGHTS], TOKEN)
+    assert len(web.calls) == 1
+
+
+@pytest.mark.parametrize("status", [200, 409, 451, 202, 408, 429, 503])
+def test_only_a_final_answer_withholds_the_weights(hub, web, status) -> None:
+    answer(web, hub.file_url(NAME, COMMIT, WEIGHTS), status, **{"Content-Type": "text/html"})
+    with pytest.raises(SourceError) as raised:
+        CHECKS["revalidation"](hub)
+    assert raised.value.withheld == (status in {200, 409, 451})
+
+
+def test_a_captive_portal_does_not_withhold_the_weights(http, web) -> None:
+    web.get(f"{HUB}/api/models/{NAME}/tree/{COMMIT}", body="<html>", content_type="text/html")
+    with pytest.raises(SourceError) as raised:
+        CHECKS["revalidation"](HuggingFace(HUB, http))
+    assert not raised.value.withheld
 
 
 @every_check
@@ -169,7 +221,7 @@ def test_a_mirror_that_fetches_the_file_first_gets_longer_than_other_requests() 
 def test_no_file_is_asked_for_while_the_rate_limit_is_used_up(web: responses.RequestsMock) -> None:
     with closing(Http(environment={}, rate_limits=RateLimits(ManualClock()))) as http:
         hub = HuggingFace(HUB, http)
-        last = {"Location": "https://cdn.example/signed", "RateLimit": '"resolvers";r=0;t=99'}
+        last = {"Location": f"https://cdn.example/{'b' * 64}", "RateLimit": '"resolvers";r=0;t=99'}
         web.get(hub.file_url(NAME, COMMIT, FILES[3]), status=302, headers=last)
         for _ in range(3):
             with pytest.raises(SourceError) as raised:

@@ -317,7 +317,8 @@ def test_probe_falls_back_from_head_to_get(
     url = f"{HUB}/org/model/resolve/{COMMIT}/a"
     web.get(TREE, json=[file("a")])
     web.head(url, status=status)
-    web.get(url, status=byte, headers={"Location": "https://cdn.example/signed"})
+    headers = {"Location": "https://cdn.example/signed", "X-Repo-Commit": COMMIT}
+    web.get(url, status=byte, headers=headers)
     if passes:
         hub.probe("org/model", COMMIT, TOKEN, EVERYTHING)
     else:

@@ -232,7 +232,7 @@ def test_a_redirect_or_the_first_byte_proves_access(
 ) -> None:
     web.get(f"{MODELS}/repo/files", json=envelope({"Files": [blob("z"), blob("b&c")]}))
     query = {"Revision": COMMIT, "FilePath": "b&c"}
-    headers = {"Location": "https://cdn.example/signed"}
+    headers = {"Location": f"https://cdn.example/{blob('b&c')['Sha256']}"}
     web.head(f"{MODELS}/repo", status=status, headers=headers, match=[query_param_matcher(query)])
     if status < 300:
         web.get(f"{MODELS}/repo", status=status, match=[query_param_matcher(query)])

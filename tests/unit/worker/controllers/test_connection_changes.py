@@ -180,6 +180,39 @@ def test_an_upgrade_revokes_for_refused_weights_but_not_for_an_outage() -> None:
             assert degraded_reasons(kube).keys() == {"AccessDenied"}
 
 
+@pytest.mark.parametrize(
+    ("proved", "setting", "value", "summary"),
+    [
+        (False, settings.REVOKE_ON, "AnyRefusal", "False AccessDenied"),
+        (False, settings.REVOKE_ON, "HubRefusal", "True SourceUnavailable"),
+        (False, settings.REFUSED_SOURCE, "Keep", "True SourceRefused"),
+        (True, settings.REVOKE_ON, "AnyRefusal", "True SourceUnavailable"),
+    ],
+)
+def test_withheld_weights_revoke_only_what_was_never_proved(
+    proved, setting, value, summary
+) -> None:
+    def summary_of(kube: EmulatedKube) -> str:
+        (body,) = kube.all(MODEL_ARTIFACTS)
+        resolved, degraded, *_ = body["status"]["conditions"]
+        return f"{resolved['status']} {degraded['reason']}"
+
+    kube, hub = resolved_without_proof(1)
+    set_setting(kube, setting, value)
+    page = SourceError(UNAVAILABLE, "a web page")
+    page.withheld = True
+    hub.probe_error = None if proved else page
+    with ArtifactHarness(kube, hub) as harness:
+        assert summary_of(kube).startswith("True")
+        hub.probe_error = page
+        for seconds in (60, DAY, 60):
+            harness.advance(seconds)
+        assert summary_of(kube) == summary
+        hub.probe_error = None
+        harness.advance(DAY)
+        assert summary_of(kube) == "True Healthy"
+
+
 def test_an_outdated_crd_causes_no_repeated_checks_or_writes(monkeypatch) -> None:
     to_wire = ArtifactStatus.to_wire
     written = []
