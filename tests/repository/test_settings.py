@@ -17,7 +17,7 @@ from gpustack_delivery.decisions.settings import NODE_FIELDS, Setting
 from tests.unit.wrong_specs import SCHEMAS, names
 
 SPEC = SCHEMAS["NodeModelStore"]
-NOT_SETTINGS = {"kubelet", "store", "pinned"}
+NOT_SETTINGS = {"kubelet", "store", "pinned", "kept"}
 """The fields of a NodeModelStore's spec that have another origin than a Setting."""
 TYPES = {str: ("string", "text"), int: ("integer", 7), bool: ("boolean", True)}
 """For each type of value, its name in a CRD and an example."""

@@ -347,8 +347,8 @@ def _remedy_for_refusal(volume: VolumeAttributes, artifact: ModelArtifact | None
         return "correct the volume for new Pods"
     if artifact is None:
         create = (
-            "create the ModelArtifact, with an expectedDigest and a ModelGrant if its hub cannot be "
-            "reached"
+            "create the ModelArtifact, with an expectedDigest and a ModelGrant if its hub cannot "
+            "be reached"
         )
         if volume.by_name:
             return create
