@@ -129,7 +129,8 @@ def test_an_empty_pool_or_one_bad_node_does_not_block_a_rollout(tool):
 def test_a_prefetch_is_waited_for_only_while_nodes_are_downloading(tool):
     """Argo CD and Flux wait for a ModelPrefetch until minReady is met or no node is downloading.
 
-    It then counts as failed if a node has failed or cannot list the model, and none is ready.
+    It then counts as failed if no node is ready, and one has failed, cannot list the model or is
+    over the budget.
     """
     bodies = [new("ModelPrefetch"), prefetch(READY) | new("ModelPrefetch", generation=2)]
     bodies += [prefetch(WAITING, missing=True), prefetch(missing=True), prefetch(fault="invalid")]
@@ -141,7 +142,7 @@ def test_a_prefetch_is_waited_for_only_while_nodes_are_downloading(tool):
             if WAITING in states and not 0 < min_ready <= states.count(READY):
                 wanted.append(WAIT)
             else:
-                hopeless = FAILED in states or TargetState.UNLISTED in states
+                hopeless = {FAILED, TargetState.UNLISTED, TargetState.OVER_BUDGET} & set(states)
                 wanted.append(FAIL if hopeless and READY not in states else GO_ON)
     assert tool(bodies) == wanted
 

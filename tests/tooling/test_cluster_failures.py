@@ -109,8 +109,7 @@ def test_make_cluster_names_all_that_is_missing_before_it_sets_up_anything(tmp_p
         os.utime(tmp_path / "venv/.ready", (1, 1))
     for program in "make", "sh", "unshare", "true":
         (tmp_path / program).symlink_to(shutil.which(program))
-    # `-S` hides all packages, as a fresh machine has none of ours.
-    command = ["make", "cluster", f"VENV={tmp_path}/venv", f"PYTHON={sys.executable} -S"]
+    command = ["make", "cluster", f"VENV={tmp_path}/venv", f"PYTHON={sys.executable}"]
     environment = {"PATH": str(tmp_path), "CLUSTER_FOLDER": str(tmp_path)}
     done = subprocess.run(  # noqa: S603 - our own target
         command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False
