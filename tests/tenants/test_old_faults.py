@@ -73,7 +73,7 @@ def prefetches_on_any_pool(nodes_of, controller, _store_names):
 
 
 @replacing(allotment._Budget, "take")
-def prefetches_beyond_the_quota(_budget, _request, _node):
+def prefetches_beyond_the_quota(_budget, _request, _node, **_options):
     return True
 
 
