@@ -134,8 +134,7 @@ class ConsumerPod:
     def from_wire(cls, body: Mapping[str, Any]) -> ConsumerPod:
         """Read a Pod's metadata, its state, and the models that it mounts."""
         ready = condition(body, "Ready").get("status") == "True"
-        models = models_of(body.get("spec") or {})
-        return cls(Metadata.from_wire(body), has_ended(body), ready, models)
+        return cls(Metadata.from_wire(body), has_ended(body), ready, models_of(body))
 
 
 @dataclass(frozen=True, slots=True)

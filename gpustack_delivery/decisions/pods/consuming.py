@@ -5,24 +5,34 @@ preference for the nodes that hold the model. A claim or an image is mounted dir
 node plugin.
 
 A Pod with a remote artifact is labelled to have its images pulled during the download (see
-`pulling`), unless its template sets that label itself. The rest of the template is left unchanged.
+`pulling`), unless its template sets that label itself. An annotation records the Pod's models. The
+rest of the template is left unchanged.
 """
 
 import copy
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import PurePosixPath
-from typing import Final
+from typing import Any, Final
 
-from gpustack_delivery.api_types.artifact import ClaimSource, ImageSource, ModelArtifact
+import msgspec
+
+from gpustack_delivery.api_types.artifact import (
+    ATTRIBUTE_DIGEST,
+    ClaimSource,
+    ImageSource,
+    ModelArtifact,
+)
 from gpustack_delivery.api_types.metadata import Metadata
-from gpustack_delivery.api_types.resources import PODS, Json, Resource
+from gpustack_delivery.api_types.resources import DRIVER_NAME, PODS, Json, Resource
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.pods.preference import PREFERRED, prefer
 from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
 from gpustack_delivery.decisions.pods.rendering import volume
 
 CONSUMER_LABEL: Final = "worker.gpustack.ai/consumer"
+MODELS_ANNOTATION: Final = "worker.gpustack.ai/models"
 _PARTS: Final[tuple[tuple[str, type], ...]] = (
     ("metadata", dict),
     ("metadata.labels", dict),
@@ -51,6 +61,16 @@ class MountedArtifact:
         if isinstance(self.artifact.spec.source, RemoteSource):
             return self.artifact.status.digest
         return None
+
+    @property
+    def identity(self) -> str:
+        """Return a text that changes whenever the artifact stands for other files."""
+        match self.artifact.spec.source:
+            case ClaimSource(claim_name=claim, path=path):
+                return str(PurePosixPath(claim, path))
+            case ImageSource(reference=reference):
+                return reference
+        return self.digest or ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,29 +120,31 @@ def mounted(artifact: ModelArtifact, name: str) -> Json:
     return volume(artifact, name)
 
 
-def models_of(spec: Json) -> dict[str, str]:
-    """Return, by volume name, a text that identifies the files that a Pod's spec mounts there."""
-    containers = spec.get("containers") or [{}]
-    paths = {one["name"]: one.get("subPath", "") for one in containers[0].get("volumeMounts") or ()}
+def models_of(pod: Mapping[str, Any]) -> dict[str, str]:
+    """Return, by volume name, the `identity` of each model that a stored Pod was rendered with.
+
+    Webhooks may change a Pod's spec, so `render` records them in an annotation. Of a Pod without
+    it, only the digests in the plugin's volumes are certain.
+    """
+    annotations = (pod.get("metadata") or {}).get("annotations") or {}
+    with suppress(KeyError, msgspec.DecodeError):
+        return msgspec.json.decode(annotations[MODELS_ANNOTATION], type=dict[str, str])
     found = {}
-    for one in spec.get("volumes") or ():
-        match one:
-            case {"csi": {"volumeAttributes": {"manifestDigest": digest}}}:
-                found[one["name"]] = digest
-            case {"persistentVolumeClaim": {"claimName": claim}}:
-                found[one["name"]] = str(PurePosixPath(claim, paths.get(one["name"], "")))
-            case {"image": {"reference": reference}}:
-                found[one["name"]] = reference
+    for one in (pod.get("spec") or {}).get("volumes") or ():
+        source = one.get("csi") or {}
+        digest = (source.get("volumeAttributes") or {}).get(ATTRIBUTE_DIGEST)
+        if digest and source.get("driver") == DRIVER_NAME:
+            found[one["name"]] = digest
     return found
 
 
-def has_other_model(models: Mapping[str, str], use: MountedArtifact) -> bool:
-    """Return whether a Pod with these `models_of` mounts other files than an artifact has now."""
-    spec = {
-        "volumes": [mounted(use.artifact, use.name)],
-        "containers": [{"volumeMounts": [_mount(use)]}],
-    }
-    return use.name in models and models[use.name] != models_of(spec).get(use.name)
+def has_other_model(models: Mapping[str, str], template: Json, use: MountedArtifact) -> bool:
+    """Return whether a Pod with these `models_of` mounts other files than an artifact has now.
+
+    A volume that the Pod's template declares is the user's, and a new Pod would have it again.
+    """
+    declared = [one.get("name") for one in template["spec"].get("volumes") or ()]
+    return use.name not in declared and models.get(use.name, use.identity) != use.identity
 
 
 def render(
@@ -147,7 +169,9 @@ def render(
         hostnames: the hosts to prefer, by digest.
     """
     given = template.get("metadata") or {}
-    annotations = given.get("annotations") or {}
+    annotations = dict(given.get("annotations") or {})
+    models = {use.name: use.identity for use in uses}
+    annotations[MODELS_ANNOTATION] = msgspec.json.encode(models).decode()
     spec = copy.deepcopy(template.get("spec") or {})
     spec["volumes"] = [
         *(spec.get("volumes") or ()),
@@ -169,7 +193,7 @@ def render(
             "name": name,
             "namespace": owner.metadata.namespace,
             "labels": labels,
-            "annotations": dict(annotations),
+            "annotations": annotations,
             "ownerReferences": [owner.metadata.as_controller(owner.resource)],
         },
         "spec": spec,

@@ -166,7 +166,11 @@ class Consumers(Reconciler):
                     requeue = _REMIND_SECONDS
                 continue
             use = MountedArtifact(each.name, each.mount_path, artifact)
-            outdated = [pod for pod in kept if has_other_model(pod.models, use)]
+            outdated = [
+                pod
+                for pod in kept
+                if has_other_model(pod.models, plan.templates[pod.metadata.name], use)
+            ]
             if not outdated:
                 continue
             requeue = _REMIND_SECONDS

@@ -10,8 +10,11 @@ from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.decisions.pods.consuming import (
     CONSUMER_LABEL,
+    MODELS_ANNOTATION,
     MountedArtifact,
     PodOwner,
+    has_other_model,
+    models_of,
     render,
     template_problem,
 )
@@ -76,6 +79,37 @@ def test_every_source_has_its_own_volume() -> None:
     }
     assert pod["metadata"]["ownerReferences"][0]["controller"]
     assert not preferred(pod)
+
+
+def test_a_pod_that_webhooks_have_changed_is_outdated_only_by_another_model() -> None:
+    uses = [HUB, CLAIM, IMAGE]
+    pod = render(OWNER, "p", TEMPLATE, uses, {})
+    pod["spec"]["containers"].insert(0, {"name": "proxy"})
+    pod["spec"]["volumes"][-1]["image"]["reference"] = "mirror/r"
+    assert not any(has_other_model(models_of(pod), TEMPLATE, one) for one in uses)
+    for one in uses:
+        other = use({"persistentVolumeClaim": {"claimName": "c", "path": "a"}}, one.name)
+        assert has_other_model(models_of(pod), TEMPLATE, other)
+
+
+@pytest.mark.parametrize("annotations", [{}, {MODELS_ANNOTATION: "[damaged"}])
+def test_without_its_annotation_a_pod_is_judged_only_by_our_volume(
+    annotations: dict[str, str],
+) -> None:
+    pod = render(OWNER, "p", TEMPLATE, [HUB, CLAIM, IMAGE], {})
+    pod["metadata"]["annotations"] = annotations
+    assert models_of(pod) == {"model": DIGEST}
+    pod["spec"]["volumes"][1]["csi"]["driver"] = "another"
+    assert models_of(pod) == {}
+
+
+def test_a_templates_own_volume_outdates_no_pod() -> None:
+    """Under Engine delivery it may be named `model`. The template may be a copy of another Pod."""
+    own = {"name": "model", "persistentVolumeClaim": {"claimName": "cache"}}
+    metadata = {"annotations": {MODELS_ANNOTATION: '{"model":"copied"}'}}
+    template = {"metadata": metadata, "spec": TEMPLATE["spec"] | {"volumes": [own]}}
+    assert models_of(render(OWNER, "p", template, [], {})) == {}
+    assert not has_other_model({"model": "sha256:other"}, template, HUB)
 
 
 def test_one_affinity_term_per_digest_except_under_kueue() -> None:

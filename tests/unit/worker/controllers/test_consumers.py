@@ -1,11 +1,13 @@
 """The Events of a ModelDeployment that creates no Pods, and which outdated Pods it deletes."""
 
+import json
+
 import pytest
 
 from gpustack_delivery.api_types.consumers import INSTANCES, MODEL_DEPLOYMENTS
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import EVENTS, MODEL_ARTIFACTS, PODS, Json
-from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL
+from gpustack_delivery.decisions.pods.consuming import CONSUMER_LABEL, MODELS_ANNOTATION
 from gpustack_delivery.worker.controllers.consumers import Consumers
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.harness import ControllerHarness
@@ -80,6 +82,7 @@ def test_a_serving_pod_is_replaced_only_while_all_others_serve(
             "name": f"d-serve-{number}",
             "namespace": "team",
             "labels": {CONSUMER_LABEL: MODEL_DEPLOYMENTS.plural, "number": str(number)},
+            "annotations": {MODELS_ANNOTATION: json.dumps({"model": f"weights/{path}"})},
             "ownerReferences": [owner],
         }
         mount = {"name": "model", "mountPath": "/model", "subPath": path}
