@@ -12,16 +12,18 @@ from typing import Final
 from gpustack_delivery.api_types.artifact import (
     DEGRADED,
     HUB_UNREACHABLE,
-    RESOLVED,
+    ArtifactSpec,
     ArtifactStatus,
     DigestSource,
     Resolved,
 )
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, find, holds
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.artifacts.artifact_conditions import (
     with_condition,
     with_degraded,
     with_failure,
+    with_resolved,
     with_revocation,
     with_success,
 )
@@ -41,6 +43,7 @@ NO_COPY_REMEDY: Final = (
     "or bring the model to a node with `gpustack-delivery import`"
 )
 NO_COPY: Final = f"no node has this model and the hub could not be reached; {NO_COPY_REMEDY}"
+_OTHER_FILES: Final = frozenset({ResolutionReason.DIGEST_MISMATCH, ResolutionReason.EMPTY_MANIFEST})
 _UNREACHABLE: Final = Condition(HUB_UNREACHABLE, TRUE, "NoAnswer", FALLBACK_NOTE)
 
 
@@ -50,22 +53,28 @@ def fall_back(status: ArtifactStatus, expected_digest: str, now: float) -> Artif
     return with_condition(with_success(status, resolved, now, FALLBACK_NOTE), PENDING, now)
 
 
-def is_contradicted(status: ArtifactStatus, refusal: StepFailure) -> bool:
-    """Return whether the source has listed another digest than the expected one, and never that."""
-    resolved = find(status.conditions, RESOLVED)
-    reasons = (refusal.reason, resolved and resolved.reason)
+def is_contradicted(spec: ArtifactSpec, status: ArtifactStatus, refusal: StepFailure) -> bool:
+    """Return whether the source has listed other files than the expected ones, and never those."""
+    reasons = {refusal.reason, *(condition.reason for condition in status.conditions)}
     unconfirmed = status.resolved is None or status.is_fallback
+    of_model_hub = isinstance(spec.source, RemoteSource) and spec.source.kind.is_model_hub
+    if spec.expected_digest and of_model_hub:
+        return unconfirmed and not reasons.isdisjoint(_OTHER_FILES)
     return unconfirmed and ResolutionReason.DIGEST_MISMATCH in reasons
 
 
 def contradicted(
     status: ArtifactStatus, refusal: StepFailure, now: float
 ) -> tuple[ArtifactStatus, float]:
-    """Return a status at DigestMismatch, which no outage lets fall back, and the next pause.
+    """Return a revoked status, which no outage lets fall back, and the next pause.
 
     The reason of Resolved is the only memory of the hub's answer, so other failures go to Degraded.
     """
-    if refusal.reason is ResolutionReason.DIGEST_MISMATCH:
+    degraded = find(status.conditions, DEGRADED)
+    if degraded and degraded.reason in _OTHER_FILES:  # release 0.6.0 kept the answer only there
+        message = degraded.message.removesuffix(ONLY_COPIES_NOTE)
+        status = with_resolved(status, FALSE, degraded.reason, message, now)
+    if refusal.reason in _OTHER_FILES:
         return with_revocation(status, refusal, now), REFUSED_SECONDS
     return with_failure(status, refusal, now), retry_delay(refusal)
 

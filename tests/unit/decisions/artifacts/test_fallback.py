@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from gpustack_delivery.api_types.artifact import DigestSource, NodeCounts
+from gpustack_delivery.decisions.artifacts.artifact_conditions import with_failure
 from gpustack_delivery.decisions.artifacts.fallback import with_availability
 from gpustack_delivery.decisions.artifacts.outcomes import Outcome, StepFailure
 from gpustack_delivery.decisions.artifacts.resolution import ResolutionAction, Step
@@ -108,19 +109,41 @@ def test_a_refusal_does_not_revoke_a_fallback(*, keeps: bool) -> None:
 
 
 @pytest.mark.parametrize("fell_back", [False, True])
-def test_another_digest_revokes_until_the_hub_lists_the_expected_one(*, fell_back: bool) -> None:
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [
+        (replace(LISTING, manifest_digest=OTHER), "DigestMismatch"),
+        (
+            StepFailure(ResolutionReason.EMPTY_MANIFEST, "the patterns keep no file"),
+            "EmptyManifest",
+        ),
+    ],
+)
+def test_other_files_revoke_until_the_hub_lists_the_expected_ones(
+    answer: Outcome, reason: str, *, fell_back: bool
+) -> None:
     lifecycle = ArtifactLifecycle(expected=DIGEST).mark_resolving()
     if fell_back:
         lifecycle = fallen_back(ready=1)
-    lifecycle.conclude(replace(LISTING, manifest_digest=OTHER))
-    assert lifecycle.condition_summary == "False/DigestMismatch True/DigestMismatch"
+    lifecycle.conclude(answer)
+    assert lifecycle.condition_summary == f"False/{reason} True/{reason}"
     no_secret = StepFailure(ResolutionReason.SECRET_NOT_FOUND, "there is no such Secret")
     for failure in (DOWN, DOWN, DOWN, DENIED, no_secret, DOWN, DOWN, DOWN):
         ask(lifecycle, failure)
         count(lifecycle, ready=1)
-        assert lifecycle.condition_summary == f"False/DigestMismatch True/{failure.reason}"
+        assert lifecycle.condition_summary == f"False/{reason} True/{failure.reason}"
     ask(lifecycle, LISTING)
     assert lifecycle.condition_summary == HEALTHY
+
+
+def test_a_mismatch_that_release_0_6_stored_revokes_although_the_hub_is_away() -> None:
+    lifecycle = fallen_back(ready=1)
+    mismatch = StepFailure(ResolutionReason.DIGEST_MISMATCH, "the hub lists another digest")
+    status = with_failure(lifecycle.artifact.status, mismatch, lifecycle.now)
+    lifecycle.artifact = replace(lifecycle.artifact, status=status)
+    for _ in range(3):
+        ask(lifecycle, DOWN)
+        assert lifecycle.condition_summary == "False/DigestMismatch True/SourceUnavailable"
 
 
 def test_a_waiting_pod_does_not_shorten_the_hubs_retry_after() -> None:
