@@ -133,6 +133,7 @@ def run(args: argparse.Namespace) -> int:
     commit, manifest = _choose_files(source, folder, request, args)
     clock = SystemClock()
     workers = Workers(KernelDisk(), clock)
+    conflict = None
     try:
         with nullcontext() if args.quiet or args.output else open_display(clock) as display:
             download = _Download(args, source, workers, display)
@@ -140,10 +141,10 @@ def run(args: argparse.Namespace) -> int:
             waiting = partial(download.show, Stage.WAITING, "waiting for another pull")
             fill = partial(download.fill, manifest)
             filler = Filler(workers, fill, waiting, request, args.overwrite)
-            if args.medium and commit is None:
-                # Once FOLDER holds part of an export, it no longer hashes to the digest.
-                remember(folder, request, "", manifest, workers)
-            (fill_medium if args.medium else fill_folder)(folder, manifest, filler)
+            if args.medium:
+                _export(folder, commit, manifest, filler)
+            else:
+                conflict = fill_folder(folder, manifest, filler, source.leaves_out)
             if commit and (args.expected_digest or _names_commit(args.source, commit)):
                 remember(folder, request, commit, manifest, workers)
             download.show(Stage.READY, download.summary(manifest))
@@ -163,8 +164,16 @@ def run(args: argparse.Namespace) -> int:
         raise _unwritable(folder, error) from error
     if download.not_reused:  # said only now, because the progress display would erase it
         warn(f"downloaded {download.not_reused}")
+    warn(conflict)
     print_manifest(manifest, args, revision=commit)
     return 0
+
+
+def _export(folder: Path, commit: str | None, manifest: Manifest, filler: Filler) -> None:
+    if commit is None:
+        # Once FOLDER holds part of an export, it no longer hashes to the digest.
+        remember(folder, filler.request, "", manifest, filler.workers)
+    fill_medium(folder, manifest, filler)
 
 
 def _names_commit(source: str, commit: str) -> bool:
@@ -210,6 +219,11 @@ class _RequestedSource:
             message = f"the files of {self._args.source} have an unexpected digest, {found}"
             raise SourceError(ResolutionReason.DIGEST_MISMATCH, message)
         return self._listed
+
+    def leaves_out(self, path: str) -> bool:
+        """Return whether the patterns leave out a path that the source has, as far as is known."""
+        may_have = self._listed is None or path in self._listed[0].paths
+        return may_have and not patterns_of(self._args).keeps(path)
 
 
 def _choose_files(

@@ -4,12 +4,13 @@ A *leftover* is a file that an earlier pull wrote, that still has the content wr
 the new model lacks. Only such a file is ever deleted. An earlier pull that shares no path with the
 new one, and no folder with weights, has no leftovers: the two are parts of one whole.
 
-Any other file may be the user's. If loaders would take it for the model's weights, `pull` fails.
+Any other file may be the user's. If loaders would take it for the model's weights, `pull` writes
+nothing. A pull with nothing to write only warns, since it cannot make the folder worse.
 """
 
 import posixpath
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -30,6 +31,7 @@ _LOADED: Final = re.compile(
     r"((diffusion_)?(pytorch_)?model|adapter_model|consolidated|.*-\d+-of-\d+)"
     r"\.(safetensors|bin)(\.index\.json)?"
 )
+_ADAPTER: Final = "adapter_model."
 _SHOWN: Final = 3
 
 
@@ -40,6 +42,7 @@ class Leftovers:
     Args:
         has: returns whether the folder has a file with exactly this content.
         overwrite: whether the leftovers of other requests may be deleted too.
+        left_out: returns whether a path is one of the same model's that the patterns leave out.
     """
 
     folder: Path
@@ -47,41 +50,41 @@ class Leftovers:
     request: str
     has: Callable[[ManifestEntry], bool]
     overwrite: bool
+    left_out: Callable[[str], bool]
 
-    def find(self) -> set[str]:
-        """Return the paths to delete.
+    def find(self, coming: Collection[ManifestEntry]) -> set[str]:
+        """Return the paths to delete before these files are written.
 
         Raises:
-            ConfigurationError: a file can neither stay nor be deleted.
+            ConfigurationError: files are coming, and there is a `conflict`.
         """
-        own = record_of(self.folder, self.request)
-        claims = _claims(self.manifest.by_path)
-        found: set[str] = set()
-        of_others: set[str] = set()
-        for record, pulled in read_pulls(self.folder).items():
-            if record == own or claims & _claims(pulled.asked):
-                left = (one.path for one in pulled.written if self._is_leftover(one))
-                (found if record == own else of_others).update(left)
-        rivals = set(self._rivals()) - found - of_others
-        if rivals:
-            raise ConfigurationError(
+        if coming and (conflict := self.conflict()):
+            raise ConfigurationError(conflict)
+        own, of_others = self._by_owner()
+        return own | of_others if self.overwrite else own
+
+    def conflict(self) -> str | None:
+        """Return a message about the files that should not stay and may not be deleted, or None."""
+        own, of_others = self._by_owner()
+        if rivals := set(self._rivals()) - own - of_others:
+            return (
                 f"{self.folder} has {_some(rivals)}, which loaders may take for this model's "
                 "weights, and which may be yours: move that away, or name an empty folder"
             )
-        if of_others - found and not self.overwrite:
-            raise ConfigurationError(
-                f"{self.folder} has {_some(of_others - found)} from another pull, which this one "
+        if of_others and not self.overwrite:
+            return (
+                f"{self.folder} has {_some(of_others)} from another pull, which this one "
                 "does not ask for: name an empty folder, or add --overwrite to delete that"
             )
-        return found | of_others
+        return None
 
-    def make_way(self, coming: Iterable[ManifestEntry], disk: Disk) -> None:
+    def make_way(self, coming: Collection[ManifestEntry], disk: Disk) -> None:
         """Delete the leftovers, and record the files that are about to be moved into the folder.
 
         A file is in a record for as long as it may be in the folder, so a kill loses track of none.
         The caller holds the folder's lock.
         """
-        deleted = self.find()
+        deleted = self.find(coming)
         for path in sorted(deleted):
             self._delete(path, disk)
         own = record_of(self.folder, self.request)
@@ -95,9 +98,24 @@ class Leftovers:
             if after != before:
                 save_pull(record, after, disk)
 
+    def _by_owner(self) -> tuple[set[str], set[str]]:
+        """Return the leftovers that are this request's alone, and those of other requests."""
+        others = read_pulls(self.folder)
+        own = others.pop(record_of(self.folder, self.request), Pulled())
+        claims = _claims(self.manifest.by_path)
+        related = [pulled for pulled in others.values() if claims & _claims(pulled.asked)]
+        written = own.written.union(*(pulled.written for pulled in related))
+        left = set(filter(self._is_leftover, written))
+        alone = {one.path for one in left & own.written}
+        alone = alone.difference(*(pulled.asked for pulled in others.values()))
+        # An empty folder is no reason to ask for `overwrite`.
+        return alone, {one.path for one in left if self.overwrite or self.has(one)} - alone
+
     def _is_leftover(self, entry: ManifestEntry) -> bool:
         path = entry.path
-        if path in self.manifest.by_path:
+        # What is behind a link is outside the folder, and others may use it.
+        linked = any((self.folder / above).is_symlink() for above in Path(path).parents[:-1])
+        if path in self.manifest.by_path or linked:
             return False
         if self.has(entry):
             return self._is_extra(path)
@@ -126,14 +144,17 @@ class Leftovers:
     def _rivals(self) -> Iterator[str]:
         """Yield the files beside the model's weights that loaders may prefer to them."""
         weights = [path for path in self.manifest.by_path if path.endswith(_WEIGHTS)]
-        safe = {posixpath.dirname(path) for path in weights if path.endswith(_SAFE)}
+        roles = set(map(_role, weights))
+        safe = {_role(path) for path in weights if path.endswith(_SAFE)}
         for above in {posixpath.dirname(path) for path in weights}:
             for file in glob(self.folder / above, "*"):
                 path = posixpath.join(above, file.name)
                 if path in self.manifest.by_path or not _LOADED.fullmatch(file.name):
                     continue
+                if _role(path) not in roles or self.left_out(path):
+                    continue
                 # Loaders prefer safetensors to pickles.
-                if (_SAFE in file.name or above not in safe) and self._is_extra(path):
+                if (_SAFE in file.name or _role(path) not in safe) and self._is_extra(path):
                     yield path
 
     def _delete(self, path: str, disk: Disk) -> None:
@@ -146,10 +167,15 @@ class Leftovers:
         disk.sync_directory(above)
 
 
-def _claims(paths: Iterable[str]) -> set[str]:
-    """Return these paths, and `FOLDER/` for each folder in which they have weights."""
-    found = set(paths)
-    return found | {f"{posixpath.dirname(path)}/" for path in found if path.endswith(_WEIGHTS)}
+def _role(path: str) -> tuple[str, bool]:
+    """Return the folder of some weights, and whether they are an adapter, which adds to a model."""
+    above, name = posixpath.split(path)
+    return above, name.startswith(_ADAPTER)
+
+
+def _claims(paths: Collection[str]) -> set[str | tuple[str, bool]]:
+    """Return these paths, and the `_role` of the weights among them."""
+    return {*paths, *(_role(path) for path in paths if path.endswith(_WEIGHTS))}
 
 
 def _some(paths: set[str]) -> str:

@@ -41,7 +41,7 @@ from gpustack_delivery.store.markers import encode_listing, read_listing
 from gpustack_delivery.store.media.folder_lock import LOCK, lock_folder
 from gpustack_delivery.store.media.format import LISTING
 from gpustack_delivery.store.media.leftovers import Leftovers
-from gpustack_delivery.store.media.pull_records import key_of, record_of
+from gpustack_delivery.store.media.pull_records import is_record, key_of, record_of
 from gpustack_delivery.store.workers import Workers
 
 _UNFINISHED: Final = re.compile(r"\.pull-[0-9a-f]{64}(-\d+)?")
@@ -74,30 +74,41 @@ class Filler:
         return f"{_REQUESTED}{key_of(self.request)}"
 
 
-def fill_folder(folder: Path, manifest: Manifest, filler: Filler) -> None:
+def fill_folder(
+    folder: Path,
+    manifest: Manifest,
+    filler: Filler,
+    left_out: Callable[[str], bool] = lambda _: False,
+) -> str | None:
     """Download a manifest's missing files into a folder, and delete its `leftovers`.
+
+    Returns a warning about the other files in a folder that was already complete, or None.
+    `left_out` returns whether a path is one of the same model's that the patterns leave out.
 
     Raises:
         ConfigurationError: a file in the folder is in the way.
         HostError, AttemptError, OSError: the download failed. The next run resumes it.
     """
+    if any(map(is_record, manifest.by_path)):  # a later pull would delete what it lists
+        raise ConfigurationError("the model contains the record of a pull: add --ignore '.pull-*'")
     present = _PresentFiles(folder, manifest, filler.workers)
-    leftovers = Leftovers(folder, manifest, filler.request, present.has, filler.overwrite)
+    leftovers = Leftovers(folder, manifest, filler.request, present.has, filler.overwrite, left_out)
     make_way = partial(leftovers.make_way, disk=filler.workers.disk)
     _fill(present, filler, leftovers.find, make_way)
+    return leftovers.conflict()
 
 
 def _fill(
     present: _PresentFiles,
     filler: Filler,
-    leftovers: Callable[[], set[str]] = set,
+    leftovers: Callable[[list[ManifestEntry]], set[str]] = lambda _: set(),
     make_way: Callable[[list[ManifestEntry]], None] = lambda _: None,
 ) -> None:
     """Complete a folder. An export's tree has one digest for good, and so has no leftovers."""
     folder, manifest, workers = present.folder, present.manifest, filler.workers
     if LOCK in manifest.by_path:
         raise ConfigurationError(f"the model contains the lock file of a pull: add --ignore {LOCK}")
-    if not (present.missing() or leftovers()):
+    if not (present.missing() or leftovers([])):
         with suppress(OSError, HostError):  # the folder is read-only, or in use
             if _own_unfinished(folder, manifest, filler) or exists(folder / LOCK):
                 with lock_folder(folder, workers.clock, None):
@@ -109,7 +120,7 @@ def _fill(
         missing = present.missing()
         if missing:
             _check_distinct_names(folder, manifest)
-            _check_places(folder, missing, leftovers(), overwrite=filler.overwrite)
+            _check_places(folder, missing, leftovers(missing), overwrite=filler.overwrite)
             work = _work_folder(folder, manifest, filler)
             with Ingest(work, Manifest.of(missing), workers) as ingest:
                 _check_space(work, ingest, workers)

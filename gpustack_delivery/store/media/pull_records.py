@@ -2,11 +2,13 @@
 
 A record has the paths that its request asked for, and the hash of each file that it wrote. A pinned
 request also saves its commit and manifest, with which a later run needs no source. Release 0.6.0
-saved only those, so there the manifest stands for both lists. Writers hold the folder's lock.
+saved only those, which say what it asked for, but not what it wrote: a file may have been there
+before. Writers hold the folder's lock.
 """
 
 import hashlib
 import os
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -26,6 +28,7 @@ from gpustack_delivery.store.media.folder_lock import LOCK, lock_folder
 from gpustack_delivery.store.workers import Workers
 
 _RECORDS: Final = f".pull-{'[0-9a-f]' * 16}.json"
+_RECORD_PATH: Final = re.compile(r"\.pull-[0-9a-f]{16}\.(json|copy)(/.*)?", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +47,11 @@ def key_of(request: str) -> str:
 def record_of(folder: Path, request: str) -> Path:
     """Return the path of a request's record."""
     return folder / f".pull-{key_of(request)[:16]}.json"
+
+
+def is_record(path: str) -> bool:
+    """Return whether a model's path would take the place of a record, or of its temporary file."""
+    return _RECORD_PATH.fullmatch(path) is not None
 
 
 def read_pulls(folder: Path) -> dict[Path, Pulled]:
@@ -87,8 +95,9 @@ def _read(path: Path) -> Json:
 def _pulled(record: Json) -> Pulled:
     """Read a record; a damaged one claims no file."""
     with suppress(TypeError, KeyError, ValueError, DeliveryError):
-        written = frozenset(_entries(record["written" if "written" in record else "entries"]))
+        written = frozenset(_entries(record.get("written", ())))
         asked = msgspec.convert(record.get("asked", ()), frozenset[str])
+        asked = asked or frozenset(entry.path for entry in _entries(record.get("entries", ())))
         return Pulled(asked | {entry.path for entry in written}, written)
     return Pulled()
 

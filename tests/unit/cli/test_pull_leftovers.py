@@ -50,7 +50,6 @@ def test_the_next_revision_replaces_the_last_and_keeps_the_users_files(repositor
 @pytest.mark.parametrize(
     ("source", "flags", "wanted"),
     [
-        ("acme/m", ["--allow", "*.json"], {"config.json": b"{}"}),
         ("acme/other", [], NEW),
         ("acme/other", [], {"other.gguf": b"no path in common"}),
     ],
@@ -116,13 +115,92 @@ def test_a_deleted_file_that_the_user_brings_back_is_the_users(repository):
     assert Path("out/extra/chat.jinja").exists()
 
 
-def test_the_record_of_a_pinned_pull_of_release_0_6_is_understood(hub):  # noqa: F811
+def test_a_record_of_release_0_6_makes_no_file_deletable(hub):  # noqa: F811
+    """It also lists the files that were in the folder before."""
     repository = hub.add_repository("acme/m", OLD)
     assert pull(source=f"acme/m@{repository.commit(OLD)}") == 0
     (record,) = records()
     saved = json.loads(record.read_text())
     record.write_text(json.dumps({key: saved[key] for key in ("digest", "entries", "revision")}))
-    assert pull("--overwrite", source=f"acme/m@{repository.commit(NEW)}") == 0
+    assert pull("--overwrite", source=f"acme/m@{repository.commit(NEW)}") == 2
+    assert pull("--overwrite", "--allow", "*.json") == 0
+    assert files() == OLD
+
+
+def test_nothing_is_deleted_through_a_linked_folder(repository):
+    Path("out/extra").rename("mine")
+    Path("out/extra").symlink_to("../mine")
+    repository.commit(NEW)
+    assert pull("--overwrite") == 0
+    assert Path("mine/chat.jinja").exists()
+
+
+def test_a_record_is_never_downloaded(hub, capsys):  # noqa: F811
+    hub.add_repository("acme/m", OLD | {f".pull-{'0' * 16}.json": b"{}"})
+    assert pull() == 2
+    assert "add --ignore '.pull-*'" in capsys.readouterr().err
+    assert not Path("out").exists()
+    assert pull("--ignore", ".pull-*") == 0
+    assert files() == OLD
+
+
+def test_a_model_can_be_pulled_in_parts(hub):  # noqa: F811
+    whole = NEW | {"model.safetensors.index.json": b"{}"}
+    hub.add_repository("acme/m", whole)
+    assert pull("--allow", "*.json") == pull("--allow", "*.safetensors") == 0
+    assert files() == whole
+
+
+def test_only_the_same_repositorys_ignored_weights_are_no_rivals(hub, capsys):  # noqa: F811
+    hub.add_repository("acme/m", NEW | {"consolidated.safetensors": b"all"})
+    Path("out").mkdir()
+    Path("out/consolidated.safetensors").write_bytes(b"all")
+    Path("out/model.safetensors").write_bytes(b"another model")
+    flags = ("--ignore", "consolidated*", "--ignore", "model.safetensors")
+    assert pull(*flags) == 2
+    assert "has 'model.safetensors', which" in capsys.readouterr().err
+    Path("out/model.safetensors").unlink()
+    assert pull(*flags) == 0
+
+
+@pytest.mark.parametrize("order", [("acme/m", "acme/lora"), ("acme/lora", "acme/m")])
+def test_an_adapter_and_its_model_share_a_folder(hub, order):  # noqa: F811
+    adapter = {"adapter_model.safetensors": b"lora"}
+    hub.add_repository("acme/m", OLD)
+    hub.add_repository("acme/lora", adapter)
+    assert [pull("--overwrite", source=source) for source in order] == [0, 0]
+    assert files() == OLD | adapter
+
+
+def test_a_pull_with_nothing_to_write_only_warns(hub, capsys):  # noqa: F811
+    model = {"config.json": b"{}", "pytorch_model.bin": b"pickle"}
+    converted = {"model.safetensors": b"converted"}
+    hub.add_repository("acme/m", model)
+    assert pull() == 0
+    Path("out/model.safetensors").write_bytes(b"converted")
+    assert pull() == 0
+    assert "warning: out has 'model.safetensors', which" in capsys.readouterr().err
+    assert pull("--allow", "*.json") == 0
+    assert "warning: out has 'pytorch_model.bin' from another" in capsys.readouterr().err
+    assert files() == model | converted
+    assert pull("--allow", "*.json", "--overwrite") == 0
+    assert files() == {"config.json": b"{}"} | converted
+
+
+@pytest.mark.usefixtures("repository")
+def test_an_empty_folder_is_not_another_pulls_file(hub):  # noqa: F811
+    Path("out/extra/chat.jinja").unlink()
+    hub.add_repository("acme/other", {"config.json": b"{}", "model.safetensors": b"old", "a": b"a"})
+    assert pull(source="acme/other") == 0
+
+
+def test_a_leftover_that_another_pull_asks_for_goes_only_with_overwrite(repository):
+    pinned = f"acme/m@{repository.commit(OLD)}"
+    assert pull(source=pinned) == 0
+    repository.commit(NEW)
+    assert pull() == 2
+    assert files() == OLD
+    assert pull("--overwrite") == 0
     assert files() == NEW
 
 
