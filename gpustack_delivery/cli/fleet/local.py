@@ -1,18 +1,19 @@
 """The models that `upload` reads: a plain folder's, or those of an export.
 
-Every file is hashed before the cluster is asked for anything. The node will take files that it
+Every file is hashed before anything is granted or sent. The node will take files that it
 already has without their content, so otherwise an export with a listing alone would get its
 namespaces a model of somebody else.
 """
 
 import argparse
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
+from typing import IO
 
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.cli.revisions import hub_kind, patterns_of, select, warn, warn_of_weights
-from gpustack_delivery.errors import ConfigurationError
+from gpustack_delivery.errors import ConfigurationError, DeliveryError
 from gpustack_delivery.host.hashing import Hashing
 from gpustack_delivery.sources.folder_checks import doubts
 from gpustack_delivery.sources.folders import list_folder, read_folder
@@ -25,23 +26,23 @@ from gpustack_delivery.terminal import progress_bar
 type _Progress = Callable[[int, int], None]
 
 
-def read_models(args: argparse.Namespace) -> list[Manifest]:
-    """Hash the folder or the export that the command line names, and return its models.
+def read_models(args: argparse.Namespace) -> tuple[list[Manifest], list[str]]:
+    """Hash the models that the command line names; return the sound ones and the others' problems.
 
     Raises:
-        ConfigurationError: it is no model, or is incomplete or damaged.
+        ConfigurationError: it has no sound model.
+        DeliveryError: it has no model with the expected digest.
         HostError, OSError: it cannot be read.
     """
     with progress_bar("hashing") as show:
         if not is_export(Path(args.source)):
-            return [_read_folder(args, show)]
-        manifests = _read_export(args.source, show)
-    takes = FileSelection(patterns_of(args)).takes
-    for manifest in manifests:
-        for path in manifest.by_path:
-            if not takes(path):
-                raise ConfigurationError(f"the export has {path!r}, which the patterns leave out")
-    return manifests
+            manifest = _read_folder(args, show)
+            _require_expected(args, [manifest.digest])
+            return [manifest], []
+        manifests, problems = _read_export(args, show)
+    if not manifests:
+        raise ConfigurationError("; ".join(problems))
+    return manifests, problems
 
 
 def files_of(source: str, manifest: Manifest) -> Members:
@@ -69,34 +70,56 @@ def _read_folder(args: argparse.Namespace, show: _Progress) -> Manifest:
     return manifest
 
 
-def _read_export(source: str, show: _Progress) -> list[Manifest]:
+def _require_expected(args: argparse.Namespace, digests: Collection[str]) -> None:
+    if args.expected_digest not in {None, *digests}:
+        found = ", ".join(digests)
+        raise DeliveryError(f"{args.source} has {found}, and not {args.expected_digest}")
+
+
+def _read_export(args: argparse.Namespace, show: _Progress) -> tuple[list[Manifest], list[str]]:
+    takes = FileSelection(patterns_of(args)).takes
     manifests: dict[str, Manifest | None] = {}
+    problems: dict[str, str] = {}
     unseen: dict[str, ManifestEntry] = {}
     hashing = Hashing()
     done_bytes = total_bytes = 0
-    with read_medium(source) as members:
+
+    def is_intact(entry: ManifestEntry, size_bytes: int, content: IO[bytes]) -> bool:
+        nonlocal done_bytes
+        if size_bytes != entry.size_bytes:
+            return False
+        hasher = hashing.start(entry.algorithm, entry.size_bytes)
+        while piece := content.read(COPY_BYTES):
+            hasher.update(piece)
+            done_bytes += len(piece)
+            show(done_bytes, total_bytes)
+        return hasher.hexdigest() == entry.hex
+
+    with read_medium(args.source) as members:
         for name, size_bytes, content in members:
             folder, _, path = name.partition("/")
-            manifests.setdefault(folder, None)
-            if path == LISTING:
-                manifest = decode_listing(content.read(LISTING_BYTES), f"sha256:{folder}")
-                if manifest:
-                    manifests[folder] = manifest
-                    unseen |= {f"{folder}/tree/{one.path}": one for one in manifest.entries}
-                    total_bytes += manifest.size_bytes
-            elif entry := unseen.pop(name, None):
-                hasher = hashing.start(entry.algorithm, entry.size_bytes)
-                while piece := content.read(COPY_BYTES):
-                    hasher.update(piece)
-                    done_bytes += len(piece)
-                    show(done_bytes, total_bytes)
-                if size_bytes != entry.size_bytes or hasher.hexdigest() != entry.hex:
-                    raise ConfigurationError(f"{name!r} is damaged in {source}: copy it again")
-    missing = [f"{one}/{LISTING}" for one, manifest in manifests.items() if manifest is None]
-    missing += [name for name, entry in unseen.items() if entry.size_bytes]
-    if missing:
-        raise ConfigurationError(
-            f"{missing[0]!r} is missing or damaged in {source}: finish the pull or the copy; "
-            "links do not count, so copy with `cp -rL` or `tar -h --hard-dereference`"
+            digest = f"sha256:{folder}"
+            manifests.setdefault(digest, None)
+            if digest in problems or args.expected_digest not in {None, digest}:
+                continue
+            if path == LISTING and (found := decode_listing(content.read(LISTING_BYTES), digest)):
+                manifests[digest] = found
+                unseen |= {f"{folder}/tree/{one.path}": one for one in found.entries}
+                total_bytes += found.size_bytes
+                if unwanted := [one for one in found.by_path if not takes(one)]:
+                    problems[digest] = f"it has {unwanted[0]!r}, which the patterns leave out"
+            elif (entry := unseen.pop(name, None)) and not is_intact(entry, size_bytes, content):
+                problems[digest] = f"{name!r} is damaged in {args.source}: copy it again"
+            if args.expected_digest and manifests[digest] and done_bytes == total_bytes:
+                break  # the rest is other models, which may even be cut off
+    _require_expected(args, manifests)
+    chosen = [args.expected_digest] if args.expected_digest else list(manifests)
+    missing = [f"{one.removeprefix('sha256:')}/{LISTING}" for one in chosen if not manifests[one]]
+    for name in missing + [name for name, entry in unseen.items() if entry.size_bytes]:
+        problems.setdefault(
+            f"sha256:{name.partition('/')[0]}",
+            f"{name!r} is missing or damaged in {args.source}: finish the pull or the copy; "
+            "links do not count, so copy with `cp -rL` or `tar -h --hard-dereference`",
         )
-    return [manifest for manifest in manifests.values() if manifest]
+    sound = [one for digest, one in manifests.items() if one and digest not in problems]
+    return sound, [f"{digest[:19]} is not uploaded: {text}" for digest, text in problems.items()]

@@ -24,6 +24,10 @@ _EXIT_NOTE: Final = "command terminated with exit code"
 _EXIT_SECONDS: Final = 10.0
 
 
+class CutOffError(HostError):
+    """A command has ended without its answer, as it does when the connection drops."""
+
+
 def add_plugin_namespace(parser: argparse.ArgumentParser) -> None:
     """Declare `--plugin-namespace`."""
     parser.add_argument(
@@ -62,8 +66,9 @@ class Plugins:
         if kubectl is None:
             raise ConfigurationError("this command reaches nodes with kubectl: put it on PATH")
         self._kubectl = [kubectl, f"--context={args.context}", f"--namespace={self._namespace}"]
-        # Unlike kubectl's flag, the variable takes several files.
-        self._environment = os.environ | {"KUBECONFIG": kubeconfig_of(args) or ""}
+        # Unlike kubectl's flag, the variable takes several files. An empty one would mean
+        # ~/.kube/config, where the client uses the Pod's service account.
+        self._environment = os.environ | {"KUBECONFIG": kubeconfig_of(args) or os.devnull}
         found = list_all(kube, PODS, self._namespace, label_selector=COMPONENT_SELECTOR)
         pods = {one["metadata"]["name"]: PluginPod.from_wire(one) for one in found}
         if not pods:
@@ -99,7 +104,7 @@ class Plugins:
         """Start a command, and end it with the block.
 
         Raises:
-            HostError: in place of the block's EOFError, with the reason why the command has ended.
+            CutOffError: in place of the block's EOFError, with the reason why the command ended.
         """
         with tempfile.TemporaryFile() as errors:
             process = subprocess.Popen(  # noqa: S603 - no shell, and the words follow `--`
@@ -116,7 +121,7 @@ class Plugins:
                 with suppress(subprocess.TimeoutExpired):
                     process.wait(_EXIT_SECONDS)
                 errors.seek(0)
-                raise HostError(_cause(errors.read())) from None
+                raise CutOffError(_cause(errors.read())) from None
             finally:
                 process.kill()
                 process.wait()

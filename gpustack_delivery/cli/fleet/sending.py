@@ -21,13 +21,20 @@ from gpustack_delivery.waiting import ClockEvent
 _BEAT_SECONDS: Final = SILENCE_SECONDS / 6
 
 
-def send(remote: Remote, manifest: Manifest, files: Members, show: Callable[[int], None]) -> int:
-    """Send what the node lacks of a model, wait until it is published, and return the bytes sent.
+class NoRoomError(HostError):
+    """The node has no room for the model."""
+
+
+def send(
+    remote: Remote, manifest: Manifest, files: Members, show: Callable[[int, int], None]
+) -> None:
+    """Send what the node lacks of a model, and wait until it is published.
 
     Args:
-        show: is called with the bytes of the model that the node has.
+        show: is called with the size of each piece, and the bytes of the model that the node has.
 
     Raises:
+        NoRoomError: the model does not fit.
         HostError: the node has refused the model, or a file has changed since it was hashed.
         EOFError: the node's command has ended without an answer.
         OSError: a file cannot be read.
@@ -51,11 +58,12 @@ def send(remote: Remote, manifest: Manifest, files: Members, show: Callable[[int
                         _write(remote, piece)
                         left_bytes -= len(piece)
                         held_bytes += len(piece)
-                        show(held_bytes)
+                        show(len(piece), held_bytes)
         answer = _read_answer(remote)
+    if answer.no_room:
+        raise NoRoomError(answer.problem)
     if answer.problem:
         raise HostError(answer.problem)
-    return lacking_bytes
 
 
 def _rests(files: Members, offsets: Mapping[str, int]) -> Iterator[tuple[str, IO[bytes]]]:

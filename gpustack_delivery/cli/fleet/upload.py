@@ -17,30 +17,40 @@ import yaml
 
 from gpustack_delivery.api_types.grant import UPLOADED_TO, GrantSpec, uploaded_to
 from gpustack_delivery.api_types.manifest import Manifest
-from gpustack_delivery.api_types.node_store import NodeModelStore
-from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, MODEL_GRANTS, NODES, Json
+from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, MODEL_GRANTS, Json
 from gpustack_delivery.api_types.wire import present
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments
-from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.fleet.local import files_of, read_models
-from gpustack_delivery.cli.fleet.plugins import Plugins, add_plugin_namespace
-from gpustack_delivery.cli.fleet.sending import send
+from gpustack_delivery.cli.fleet.placing import rank_nodes
+from gpustack_delivery.cli.fleet.plugins import CutOffError, Plugins, add_plugin_namespace
+from gpustack_delivery.cli.fleet.preflight import (
+    require_namespaces,
+    require_rights,
+    warn_unless_air_gapped,
+)
+from gpustack_delivery.cli.fleet.sending import NoRoomError, send
 from gpustack_delivery.cli.fleet.session import add_dry_run, note, session
 from gpustack_delivery.cli.revisions import HUBS, add_pattern_arguments, hub_kind
 from gpustack_delivery.cli.wait.display import open_display
 from gpustack_delivery.cli.wait.observing import Observation
 from gpustack_delivery.decisions.addresses import require_object_name
 from gpustack_delivery.decisions.admission import validate_artifact
-from gpustack_delivery.decisions.health import NodeState, judge_store, mountable_models
 from gpustack_delivery.decisions.node.reporting import format_size
 from gpustack_delivery.decisions.readiness import Stage
-from gpustack_delivery.errors import ConfigurationError, DeliveryError, HostError
+from gpustack_delivery.errors import (
+    ConfigurationError,
+    DeliveryError,
+    HostError,
+    KubeError,
+    as_host_error,
+)
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.ports import Kube
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.media.format import PIPE
 from gpustack_delivery.terminal import add_output_argument, non_empty, write_data
+from gpustack_delivery.waiting import ClockEvent
 
 EXAMPLES: Final = """\
   gpustack-delivery upload ./qwen3 -n team-a --repository Qwen/Qwen3-32B | kubectl apply -f -
@@ -48,6 +58,8 @@ EXAMPLES: Final = """\
   gpustack-delivery upload models.tar -n team-a --node gpu-1 --dry-run
 """
 _SHOW_SECONDS: Final = 0.2
+_RETRY_SECONDS: Final = (1.0, 5.0, 20.0)
+_NO_OWNER: Final = "local/"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -81,14 +93,16 @@ def run(args: argparse.Namespace) -> int:
         raise ConfigurationError("SOURCE is read twice, so it cannot be a pipe: name a file")
     _artifact(args, f"sha256:{'0' * 64}", namespaces[0], alone=True)  # checks the flags early
     with session(args) as (kube, _):
-        Plugins(kube, args)  # fails before the hashing, which can take an hour
-        try:
-            manifests = _chosen_models(args)
-            items = [_upload(kube, args, one, namespaces) for one in manifests]
-        except OSError as error:
-            raise HostError(f"{args.source} cannot be read: {error.strerror or error}") from error
+        require_rights(kube, args)
+        require_namespaces(kube, namespaces)
+        _plugins(kube, args)
+        if (args.repository or _NO_OWNER).startswith(_NO_OWNER):
+            warn_unless_air_gapped(kube, hub_kind(args))
+        items, count = _upload_all(kube, args, namespaces)
     for item in items:
-        alone = len(items) == 1
+        alone = (
+            count == 1
+        )  # counting the failed ones too, so that a repetition gives the same names
         artifacts = (_artifact(args, item["digest"], one, alone=alone) for one in item["grantedTo"])
         item["artifacts"] = list(artifacts)
     if args.output:
@@ -96,95 +110,80 @@ def run(args: argparse.Namespace) -> int:
     else:
         documents = [artifact for item in items for artifact in item["artifacts"]]
         sys.stdout.write(yaml.safe_dump_all(documents, sort_keys=False))
-    return 0
+    return int(len(items) < count)
 
 
-def _chosen_models(args: argparse.Namespace) -> list[Manifest]:
-    found = read_models(args)
-    chosen = [one for one in found if args.expected_digest in {None, one.digest}]
-    if not chosen:
-        digests = ", ".join(one.digest for one in found)
-        raise DeliveryError(f"{args.source} has {digests}, and not {args.expected_digest}")
-    if len(chosen) > 1 and (args.name or args.repository):
+def _upload_all(
+    kube: Kube, args: argparse.Namespace, namespaces: Sequence[str]
+) -> tuple[list[Json], int]:
+    """Return the results of the models that were uploaded, and the number of all models."""
+    with as_host_error(f"{args.source} cannot be read"):
+        manifests, problems = read_models(args)
+    count = len(manifests) + len(problems)
+    if count > 1 and (args.name or args.repository):
         raise ConfigurationError(
-            f"--name and --repository are for one model, and {args.source} has {len(chosen)}: "
+            f"--name and --repository are for one model, and {args.source} has {count}: "
             "choose one with --expected-digest"
         )
-    return chosen
+    for problem in problems:
+        note(f"error: {problem}")
+    items = []
+    for manifest in manifests:
+        try:
+            items.append(_upload(kube, args, manifest, namespaces))
+        except DeliveryError as error:
+            text = error.with_detail if isinstance(error, KubeError) else error
+            note(f"error: {manifest.digest[:19]} is not uploaded: {text}")
+    return items, count
+
+
+def _plugins(kube: Kube, args: argparse.Namespace) -> Plugins:
+    plugins = Plugins(kube, args)
+    if args.node and args.node not in plugins.pods:
+        raise DeliveryError(
+            f"the node {args.node} has no ready plugin Pod: name another with --node"
+        )
+    return plugins
 
 
 def _upload(
     kube: Kube, args: argparse.Namespace, manifest: Manifest, namespaces: Sequence[str]
 ) -> Json:
     digest = manifest.digest
-    plugins = Plugins(kube, args)  # anew, as Pods may have been replaced meanwhile
-    grants = [one for one in list_all(kube, MODEL_GRANTS) if _spec(one).manifest_digest == digest]
-    node = args.node or _choose_node(kube, plugins, manifest, uploaded_to(grants))
-    if node not in plugins.pods:
-        raise DeliveryError(f"the node {node} has no ready plugin Pod: name another with --node")
-    item = {"digest": digest, "sizeBytes": manifest.size_bytes, "node": node}
+    # Pods may have been replaced during the hashing, and namespaces deleted.
+    plugins = _plugins(kube, args)
+    require_namespaces(kube, namespaces)
+    nodes = [args.node]
+    if not args.node:
+        nodes = rank_nodes(kube, plugins, manifest, uploaded_to(_grants_of(kube, digest)))
+    item = {"digest": digest, "sizeBytes": manifest.size_bytes, "node": nodes[0]}
     item |= {"grantedTo": list(namespaces), "sentBytes": 0}
     summary = f"{digest}, {format_size(manifest.size_bytes)}, for {', '.join(namespaces)}"
     if args.dry_run:
-        note(f"{summary}: would go to {node} (dry run)")
+        note(f"{summary}: would go to {nodes[0]} (dry run)")
         return item
-    _grant(kube, grants, [GrantSpec(one, digest) for one in namespaces], node)
-    try:
-        sent_bytes = _send(plugins, node, args.source, manifest)
-    except HostError as error:
-        raise HostError(
-            f"{digest[:19]} is not on {node}: {error}; the same command resumes, and --node "
-            "chooses another node"
-        ) from error
-    note(f"{summary}: is on {node}, after sending {format_size(sent_bytes)}")
-    return item | {"sentBytes": sent_bytes}
+    for node in nodes:
+        _grant(kube, _grants_of(kube, digest), [GrantSpec(one, digest) for one in namespaces], node)
+        try:
+            sent_bytes = _send(plugins, node, args.source, manifest)
+        except NoRoomError as error:
+            note(f"{node} has no room for {digest[:19]}: {error}")
+        except HostError as error:
+            raise HostError(
+                f"{node}: {error}; the same command resumes, and --node chooses another node"
+            ) from error
+        else:
+            note(f"{summary}: is on {node}, after sending {format_size(sent_bytes)}")
+            return item | {"node": node, "sentBytes": sent_bytes}
+    raise DeliveryError(f"there is no room on {', '.join(nodes)}")
+
+
+def _grants_of(kube: Kube, digest: str) -> list[Json]:
+    return [one for one in list_all(kube, MODEL_GRANTS) if _spec(one).manifest_digest == digest]
 
 
 def _spec(grant: Json) -> GrantSpec:
     return GrantSpec.from_wire(grant["spec"])
-
-
-def _choose_node(kube: Kube, plugins: Plugins, manifest: Manifest, earlier: set[str]) -> str:
-    """Return a node that has the model, or else a part of it, or else the most room."""
-    objects = ClusterObjects(kube)
-    stores = {name: store for name, store in objects.stores.items() if name in plugins.pods}
-    for name, store in stores.items():
-        if any(entry.digest == manifest.digest for entry in mountable_models(store)):
-            return name
-    begun = earlier & objects.stores.keys()
-    if begun:  # even if its plugin is restarting, since another node would need everything again
-        return min(begun)
-    # A cordoned node may be about to leave, and would take the only copy with it.
-    cordoned = {
-        one["metadata"]["name"] for one in objects.all(NODES) if one["spec"].get("unschedulable")
-    }
-    fitting = [
-        name
-        for name, store in stores.items()
-        if name not in cordoned
-        and judge_store(store).state is NodeState.READY
-        and _free_bytes(store) + _unused_bytes(store) >= manifest.size_bytes
-    ]
-    if not fitting:
-        raise DeliveryError(
-            f"no node in service has room for {format_size(manifest.size_bytes)}: "
-            "`gpustack-delivery models -A --by node` shows what fills them"
-        )
-    return max(fitting, key=lambda name: _free_bytes(stores[name]))
-
-
-def _free_bytes(store: NodeModelStore) -> int:
-    """Estimate the room below the high watermark. The node itself has the last word."""
-    capacity = store.status.capacity
-    return (
-        capacity.total_bytes * (store.spec.watermarks.high_percent - capacity.used_percent) // 100
-    )
-
-
-def _unused_bytes(store: NodeModelStore) -> int:
-    unused = (entry for entry in mountable_models(store) if not entry.referenced)
-    spared = {*store.spec.pinned, *store.spec.kept}
-    return sum(entry.size_bytes for entry in unused if entry.digest not in spared)
 
 
 def _grant(kube: Kube, existing: Sequence[Json], wanted: Sequence[GrantSpec], node: str) -> None:
@@ -202,22 +201,36 @@ def _grant(kube: Kube, existing: Sequence[Json], wanted: Sequence[GrantSpec], no
 
 
 def _send(plugins: Plugins, node: str, source: str, manifest: Manifest) -> int:
+    """Send a model, resuming after a dropped connection, and return the bytes sent."""
     clock = SystemClock()
     name = manifest.digest[:19]
     shown_at = -inf
+    sent_bytes = 0
     with redirect_stdout(sys.stderr), open_display(clock) as display:
 
-        def show(held_bytes: int) -> None:
-            nonlocal shown_at
+        def show(piece_bytes: int, held_bytes: int) -> None:
+            nonlocal shown_at, sent_bytes
+            sent_bytes += piece_bytes
             if clock.monotonic() - shown_at >= _SHOW_SECONDS:
                 shown_at = clock.monotonic()
                 text = f"uploading to {node}"
                 seen = Observation(name, Stage.WAITING, text, held_bytes, manifest.size_bytes)
                 display.show([seen])
 
-        display.show([Observation(name, Stage.WAITING, f"{node} checks what it has")])
-        with plugins.talk(node, "import", "--upload", manifest.digest) as remote:
-            sent_bytes = send(remote, manifest, files_of(source, manifest), show)
+        for pause_seconds in (*_RETRY_SECONDS, None):
+            display.show([Observation(name, Stage.WAITING, f"{node} checks what it has")])
+            try:
+                with (
+                    as_host_error(f"{source} cannot be read"),
+                    plugins.talk(node, "import", "--upload", manifest.digest) as remote,
+                ):
+                    send(remote, manifest, files_of(source, manifest), show)
+                break
+            except CutOffError as error:
+                if pause_seconds is None:
+                    raise
+                display.show([Observation(name, Stage.WAITING, f"will try again after: {error}")])
+                ClockEvent(clock).wait(pause_seconds)
         display.show([Observation(name, Stage.READY, "uploaded")])
     return sent_bytes
 
@@ -233,7 +246,7 @@ def _artifact(args: argparse.Namespace, digest: str, namespace: str, *, alone: b
     name = "-".join(re.findall("[a-z0-9]+", title.lower()))[:50].rstrip("-") or "model"
     name = args.name or (name if alone else f"{name}-{hex_of(digest)[:12]}")
     require_object_name("--name", name)
-    member = present({"repository": repository or f"local/{name}", "revision": revision})
+    member = present({"repository": repository or f"{_NO_OWNER}{name}", "revision": revision})
     spec: Json = {"source": {hub_kind(args).value: member}, "expectedDigest": digest}
     spec |= present({"allowPatterns": list(args.allow), "ignorePatterns": list(args.ignore)})
     for denial in validate_artifact(spec, image_volumes=False):

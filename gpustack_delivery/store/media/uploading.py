@@ -20,7 +20,7 @@ import msgspec
 
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.store.media.format import LISTING_BYTES
-from gpustack_delivery.store.media.importing import BUSY, Importer
+from gpustack_delivery.store.media.importing import BUSY, ROOM_ADVICE, Importer
 from gpustack_delivery.waiting import ClockEvent
 
 SILENCE_SECONDS: Final = 60.0
@@ -34,6 +34,7 @@ class Answer(msgspec.Struct, frozen=True):
     missing: dict[str, int] = {}
     final: bool = False
     problem: str = ""
+    no_room: bool = False
 
 
 def file_header(path: str) -> bytes:
@@ -75,8 +76,9 @@ def serve_upload(importer: Importer, digest: str, source: int, say: Callable[[st
             ClockEvent(clock).wait(_BUSY_PAUSE_SECONDS)
     except OSError as error:
         raise HostError(f"the import has failed: {error.strerror or error}") from error
-    answer(Answer(final=True, problem=problems[-1] or ""))
-    return int(bool(problems[-1]))
+    problem = problems[-1] or ""
+    answer(Answer(final=True, problem=problem, no_room=problem.endswith(ROOM_ADVICE)))
+    return int(bool(problem))
 
 
 class _Impatient(io.RawIOBase):

@@ -14,7 +14,9 @@ import pytest
 import yaml
 
 from emulator.hubs import Status
-from gpustack_delivery.cli.fleet import sending
+from gpustack_delivery.api_types.node_store import NodeModelStore, Watermarks
+from gpustack_delivery.cli.fleet import local, placing, sending, upload
+from gpustack_delivery.decisions.node.capacity import effective
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.store.media import importing, uploading
 from tests.unit.cli.doctor.test_cluster import pod
@@ -24,6 +26,11 @@ from tests.unit.installed.installation import API
 
 pytestmark = pytest.mark.slow
 MIB = 1 << 20
+
+
+@pytest.fixture(autouse=True)
+def _no_pauses(monkeypatch):
+    monkeypatch.setattr(upload, "_RETRY_SECONDS", (0, 0))
 
 
 def grants(fleet, digest):
@@ -99,20 +106,20 @@ def test_an_export_without_the_content_gets_no_grant_for_a_cached_model(fleet, t
 def test_wrong_input_is_refused_before_anything_is_granted(fleet, tmp_path):
     model(tmp_path, 6)
     assert "-n or --grant" in fleet.run("upload", tmp_path, status=2).err
-    upload = ("upload", tmp_path, "-n=team-a")
-    assert "and not sha256:0" in fleet.run(*upload, "--expected-digest=sha256:0", status=1).err
-    assert "no ready plugin" in fleet.run(*upload, "--node=node-z", status=1).err
-    assert "repository" in fleet.run(*upload, "--repository=a/b/c", status=2).err
+    words = ("upload", tmp_path, "-n=team-a")
+    assert "and not sha256:0" in fleet.run(*words, "--expected-digest=sha256:0", status=1).err
+    assert "no ready plugin" in fleet.run(*words, "--node=node-z", status=1).err
+    assert "repository" in fleet.run(*words, "--repository=a/b/c", status=2).err
     assert grants(fleet, digest_of(fleet, tmp_path)) == []
     pointer = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'a' * 64}\nsize 900\n"
     (tmp_path / "model.safetensors").write_text(pointer)
-    assert "git lfs pull" in fleet.run(*upload, status=2).err
+    assert "git lfs pull" in fleet.run(*words, status=2).err
 
 
 def test_a_model_that_no_node_can_hold_is_refused(fleet, tmp_path, monkeypatch):
     model(tmp_path, 7)
     monkeypatch.setattr("gpustack_delivery.api_types.manifest.Manifest.size_bytes", 1 << 60)
-    assert "no node in service has room" in fleet.run("upload", tmp_path, "-n=a", status=1).err
+    assert "no node in service" in fleet.run("upload", tmp_path, "-n=team-a", status=1).err
 
 
 def test_only_a_pod_in_the_plugins_namespace_is_sent_a_model(fleet, tmp_path):
@@ -169,16 +176,16 @@ def test_a_killed_upload_returns_to_its_node_and_sends_only_the_rest(fleet, tmp_
     else:
         (digest,) = export(fleet, source, seed)
         source = shutil.make_archive(str(source), "tar", source)
-    upload = ["upload", str(source), "-n=team-a", "-o=json"]
+    words = ["upload", str(source), "-n=team-a", "-o=json"]
     random = Random(seed)  # noqa: S311 - test data
     cuts = [random.randrange(MIB, 5 * MIB // 2) for _ in range(2)]
     for cut, flags in zip(cuts, (["--node=node-b"], []), strict=True):
         fleet.stage("node-b", f"exec < <(stdbuf -o0 head -c {cut}; kill -KILL $PPID)")
-        command = [sys.executable, "-m", "gpustack_delivery", *upload, *flags]
+        command = [sys.executable, "-m", "gpustack_delivery", *words, *flags]
         assert subprocess.run(command, check=False).returncode == -signal.SIGKILL  # noqa: S603 - our own program
         assert (grants(fleet, digest), fleet.holders(digest)) == (["team-a"], [])
     fleet.reset()
-    (item,) = fleet.run(*upload).items
+    (item,) = fleet.run(*words).items
     assert fleet.holders(digest) == ["node-b"]
     assert 0 <= item["sentBytes"] - (item["sizeBytes"] - sum(cuts)) < 2000  # listings and paths
     fleet.run("verify", digest, f"--cache-root={fleet.folder / 'node-b'}")
@@ -186,10 +193,10 @@ def test_a_killed_upload_returns_to_its_node_and_sends_only_the_rest(fleet, tmp_
 
 def test_an_upload_that_is_killed_between_its_grants_is_finished(fleet, tmp_path):
     model(tmp_path, 14)
-    upload = ("upload", tmp_path, "--grant=team-a", "--grant=team-b", "--node=node-a")
-    killed(*upload, at=4)
+    words = ("upload", tmp_path, "--grant=team-a", "--grant=team-b", "--node=node-a")
+    killed(*words, at=13)
     assert grants(fleet, digest_of(fleet, tmp_path)) == ["team-a"]
-    (item,) = fleet.run(*upload, "-o=json").items
+    (item,) = fleet.run(*words, "-o=json").items
     assert grants(fleet, item["digest"]) == ["team-a", "team-b"]
     assert fleet.holders(item["digest"]) == ["node-a"]
 
@@ -199,3 +206,127 @@ def test_a_model_is_uploaded_and_removed_from_macos(fleet, tmp_path):
     digest = digest_of(fleet, tmp_path)
     assert digest in on_macos("upload", tmp_path, "-n=team-a")
     assert "Removed from 1 node" in on_macos("remove", digest, "--yes")
+
+
+# The node's own command, on a disk that has no room.
+FULL = f"""exec {sys.executable} -c '
+import sys
+from gpustack_delivery.__main__ import main
+from gpustack_delivery.store.media import importing
+real = importing.Room
+importing.Room = lambda _missing, inodes, _size: real(1 << 60, inodes, 1 << 60)
+sys.exit(main(sys.argv[1:]))' "$@"
+"""
+
+
+def test_a_node_without_room_is_passed_over_unless_it_was_named(fleet, tmp_path):
+    model(tmp_path, 16)
+    fleet.stage("node-a", FULL)
+    assert "no room" in fleet.run("upload", tmp_path, "-n=team-a", "--node=node-a", status=1).err
+    assert fleet.calls() == ["node-a"]
+    (item,) = fleet.run("upload", tmp_path, "-n=team-a", "-o=json").items
+    assert (fleet.calls(), fleet.holders(item["digest"])) == (list(NODES), ["node-b"])
+    assert item["node"] == "node-b"
+
+
+def test_an_earlier_node_counts_only_while_it_is_in_service(fleet, tmp_path, monkeypatch):
+    model(tmp_path, 17)
+    fleet.stage("node-b", "exit 1")
+    fleet.run("upload", tmp_path, "-n=team-a", "--node=node-b", status=1)
+
+    def chosen():
+        return fleet.run("upload", tmp_path, "-n=team-a", "--dry-run", "-o=json").items[0]["node"]
+
+    assert chosen() == "node-b"
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            "gpustack_delivery.cli.doctor.objects.is_node_ready",
+            lambda node: node["metadata"]["name"] != "node-b",
+        )
+        assert chosen() == "node-a"
+    client = fleet.env.cluster.client
+    client.patch("v1", "Node", "node-b", {"spec": {"unschedulable": True}})
+    node = chosen()
+    client.patch("v1", "Node", "node-b", {"spec": {"unschedulable": False}})
+    assert node == "node-a"
+
+
+@pytest.mark.parametrize(("shares_disk", "free_bytes"), [(True, 100), (False, 250)])
+def test_the_room_ends_at_the_watermark_that_the_node_applies(shares_disk, free_bytes):
+    note = effective(Watermarks(95, 70), None, 1000).note if shares_disk else ""
+    status = {"capacity": {"totalBytes": 1000, "usedPercent": 70}}
+    status["conditions"] = [{"type": "Ready", "status": "True", "message": note}]
+    spec = {"watermarks": Watermarks(95, 70).to_wire()}
+    store = NodeModelStore.from_wire({"metadata": {"name": "a"}, "spec": spec, "status": status})
+    assert placing._free_bytes(store) == free_bytes
+
+
+def test_the_expected_digest_ignores_the_other_models(fleet, tmp_path):
+    fleet.env.hub.add_repository("acme/other", {"notes.md": b"left out", "w.safetensors": b"1"})
+    disk = tmp_path / "disk"
+    fleet.run("pull", "acme/other", disk, "--medium", f"--endpoint={fleet.env.hub.url}")
+    wanted, damaged = export(fleet, disk, 18, 19)
+    (disk / damaged[7:] / "tree/config.json").write_text("damaged")
+    flags = ("-n=team-a", "--ignore=*.md", f"--expected-digest={wanted}", "--dry-run", "-o=json")
+    assert [one["digest"] for one in fleet.run("upload", disk, *flags).items] == [wanted]
+
+
+def test_a_failing_model_does_not_stop_the_others(fleet, tmp_path):
+    disk = tmp_path / "disk"
+    damaged, refused, good = export(fleet, disk, 20, 21, 22)
+    (disk / damaged[7:] / "tree/config.json").write_text("damaged")
+    fleet.stage("node-a", f'[ "$3" = {refused} ] && exit 1')
+    done = fleet.run("upload", disk, "-n=team-a", "--node=node-a", status=1)
+    (artifact,) = yaml.safe_load_all(done.out)
+    assert artifact["metadata"]["name"] == f"disk-{good[7:19]}"
+    assert (fleet.holders(good), grants(fleet, damaged)) == (["node-a"], [])
+    assert all(f"{one[:19]} is not uploaded" in done.err for one in (damaged, refused))
+
+
+def test_an_artifact_that_cannot_resolve_is_announced_before_the_hashing(fleet, tmp_path):
+    files = model(tmp_path / "known", 23)
+    fleet.env.hub.add_repository("acme/known", files)
+    done = fleet.run(
+        "upload", tmp_path / "known", "-n=team-a", "--repository=acme/known", "--dry-run"
+    )
+    assert "never resolve" not in done.err
+    fleet.env.cluster.client.create(yaml.safe_load(done.out))
+    fleet.env.resolved("known", "team-a")
+    words = ("upload", tmp_path / "absent", "-n=team-a")
+    said = fleet.run(*words, status=2).err
+    assert "since this cluster reaches its hub" in said
+    assert "own-weights.md" in said
+    assert "if this cluster reaches its hub" in fleet.run(*words, "--hub=modelscope", status=2).err
+
+
+def test_namespaces_and_rights_are_checked_before_the_hashing(fleet, tmp_path):
+    words = ("upload", tmp_path / "absent", "-n=team-a")
+    assert "taem-b does not exist" in fleet.run(*words, "--grant=taem-b", status=2).err
+    said = fleet.run(*words, f"--kubeconfig={fleet.env.cluster.kubeconfig('ann')}", status=1).err
+    assert "create modelgrants" in said
+    assert "create pods/exec in gpustack-system" in said
+
+
+def test_kubectl_keeps_the_context_in_which_the_command_began(fleet, tmp_path, monkeypatch):
+    model(tmp_path / "model", 24)
+    kubeconfig = fleet.env.cluster.kubeconfig()
+    content = yaml.safe_load(kubeconfig.read_text())
+
+    def read_models(args):
+        kubeconfig.write_text(yaml.safe_dump(content | {"current-context": "another"}))
+        return local.read_models(args)
+
+    monkeypatch.setattr(upload, "read_models", read_models)
+    fleet.stage("node-a", f"cat /proc/$$/cmdline > {tmp_path}/words")
+    fleet.run(
+        "upload", tmp_path / "model", "-n=team-a", "--node=node-a", f"--kubeconfig={kubeconfig}"
+    )
+    assert f"--context={content['current-context']}" in (tmp_path / "words").read_text().split("\0")
+
+
+def test_a_dropped_connection_is_resumed_in_the_same_run(fleet, tmp_path):
+    model(tmp_path / "model", 25)
+    drop = f"exec < <(stdbuf -o0 head -c {2 * MIB}; kill -KILL $$)"
+    fleet.stage("node-a", f"if mkdir {tmp_path}/dropped; then {drop}; fi")
+    (item,) = fleet.run("upload", tmp_path / "model", "-n=team-a", "--node=node-a", "-o=json").items
+    assert (fleet.calls(), fleet.holders(item["digest"])) == (["node-a"] * 2, ["node-a"])
