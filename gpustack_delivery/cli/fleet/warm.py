@@ -6,6 +6,8 @@ that are missing, in this order. A repeated command thus finds what an interrupt
 
 import argparse
 import hashlib
+import json
+import re
 import sys
 from collections.abc import Sequence
 from contextlib import redirect_stdout, suppress
@@ -14,7 +16,8 @@ from math import inf
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
-from gpustack_delivery.api_types.prefetch import ModelPrefetch
+from gpustack_delivery.api_types.conditions import find
+from gpustack_delivery.api_types.prefetch import PROGRESSING, ModelPrefetch
 from gpustack_delivery.api_types.quantity import format_binary, parse_bytes
 from gpustack_delivery.api_types.resources import (
     MODEL_ARTIFACTS,
@@ -29,17 +32,20 @@ from gpustack_delivery.api_types.selector import Selector, parse_selector
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments
-from gpustack_delivery.cli.doctor.objects import ClusterObjects
+from gpustack_delivery.cli.doctor.objects import ClusterObjects, stored
 from gpustack_delivery.cli.fleet.session import add_dry_run, note, session
+from gpustack_delivery.cli.shell import command
 from gpustack_delivery.cli.volume import find_mountable
 from gpustack_delivery.cli.wait import duration, follow
-from gpustack_delivery.cli.wait.observing import NamedObject, Poller
+from gpustack_delivery.cli.wait.observing import NamedObject, Poller, kind_named
 from gpustack_delivery.decisions.addresses import require_object_name
 from gpustack_delivery.decisions.inventory import by_model
 from gpustack_delivery.decisions.node.configuration import winner
-from gpustack_delivery.errors import ConfigurationError, DeliveryError, ForbiddenError
+from gpustack_delivery.decisions.prefetches.admission import OVER_BUDGET, PIN_NOT_ALLOWED
+from gpustack_delivery.decisions.readiness import Readiness, Stage, of_prefetch
+from gpustack_delivery.errors import ConfigurationError, DeliveryError, ForbiddenError, KubeError
 from gpustack_delivery.host.linux import SystemClock
-from gpustack_delivery.kube.objects import get_artifact, list_all
+from gpustack_delivery.kube.objects import get_artifact, get_or_none, list_all
 from gpustack_delivery.ports import Clock, Kube
 from gpustack_delivery.terminal import add_output_argument, write_data
 
@@ -49,6 +55,8 @@ EXAMPLES: Final = """\
   gpustack-delivery warm qwen -n team-a -l pool=gpu --dry-run -o yaml > warm.yaml  # for git
 """
 _GIB: Final = 1 << 30
+_OWN_NAME: Final = re.compile(r"warm-[0-9a-f]{8}$")
+"""How the names end of the stores and bindings that this command creates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,16 +75,27 @@ class _Pool:
         return all(any(one.matches(labels) for one in selectors) for labels in self.nodes)
 
 
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """The prefetch that the command follows, and what has to be created before it."""
+
+    pool: _Pool | None
+    missing: Sequence[tuple[Resource, Json]]
+    binding: Json | None
+    prefetch: Json
+    is_reused: bool
+
+
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     add = parser.add_argument
-    add("artifact", metavar="ARTIFACT", help="the ModelArtifact's name")
+    add("artifact", type=_artifact, metavar="ARTIFACT", help="the ModelArtifact's name")
     nodes = parser.add_mutually_exclusive_group(required=True).add_argument
     nodes("-l", "--selector", type=_selector, metavar="LABELS", help="the nodes, such as pool=gpu")
     nodes("--all", dest="selector", action="store_const", const={}, help="all nodes")
     add("--pin", action="store_true", help="protect the copies from garbage collection")
     add("--binding", metavar="NAME", help="the ModelStoreBinding (default: one for these nodes)")
-    quota = "the namespace's budget, if it has none yet (default: the model's size on each node)"
+    quota = "a new binding's budget (default: the smallest existing one, or else what is needed)"
     add("--quota", type=_quota, metavar="BYTES", help=quota)
     add("--no-wait", action="store_true", help="do not follow the downloads")
     add("--timeout", type=duration, default=inf, metavar="TIME", help="such as 30m (default: none)")
@@ -93,19 +112,16 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     with session(args) as (kube, namespace), redirect_stdout(sys.stderr):
 
         def wait_for(kind: Resource, name: str) -> None:
-            follow(Poller(kube, namespace, [NamedObject(kind, name)], "", 0), clock, deadline)
+            named = [NamedObject(kind, name)]
+            follow(Poller(kube, namespace, named, "", 0, judge_prefetch=_judge), clock, deadline)
 
         if not args.dry_run and not _cacheable(kube, namespace, args.artifact).status.is_resolved:
             wait_for(MODEL_ARTIFACTS, args.artifact)
-        prefetch = _existing_prefetch(kube, namespace, args)
-        missing = [] if prefetch else _missing_objects(kube, namespace, args)
-        for kind, body in missing:
-            _create(kube, kind, body, dry_run=args.dry_run)
-        objects = [body for _, body in missing]
-        if prefetch:
-            objects = [_reuse(kube, prefetch, args)]
+        plan = _plan(kube, namespace, args)
+        _apply(kube, namespace, plan, args)
+        objects = _own_objects(kube, plan) if args.output else []
         if not (args.dry_run or args.no_wait):
-            wait_for(MODEL_PREFETCHES, objects[-1]["metadata"]["name"])
+            wait_for(MODEL_PREFETCHES, plan.prefetch["metadata"]["name"])
     if args.output:
         write_data({"apiVersion": "v1", "kind": "List", "items": objects}, args.output)
     return 0
@@ -120,70 +136,176 @@ def _cacheable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
     return artifact
 
 
-def _existing_prefetch(kube: Kube, namespace: str, args: argparse.Namespace) -> Json | None:
-    """Return the prefetch of the same artifact to the same nodes, whoever has created it."""
+def _judge(prefetch: ModelPrefetch) -> Readiness:
+    """Give up once there is no node, or only nodes that are out of service remain."""
+    state = of_prefetch(prefetch)
+    progressing = find(prefetch.status.conditions, PROGRESSING)
+    is_current = prefetch.status.observed_generation >= prefetch.metadata.generation
+    is_idle = progressing is not None and progressing.reason in {"NoTargets", "NodeUnavailable"}
+    if is_current and is_idle and state.stage is Stage.WAITING:
+        text = f"{state.text}; the prefetch stays, and warms each node that comes into service"
+        return Readiness(Stage.FAILED, text)
+    return state
+
+
+def _plan(kube: Kube, namespace: str, args: argparse.Namespace) -> _Plan:
+    """Find the objects that serve, and describe those that are missing. It changes nothing."""
+    selector = Selector.from_wire(args.selector)
+    pool = _read_pool(kube, selector)
+    if pool and not (pool.nodes or args.quota):
+        raise ConfigurationError("no node matches; for a pool that is empty now, give --quota")
+    found = list_all(kube, MODEL_STORE_BINDINGS, namespace)
+    bodies = {one["metadata"]["name"]: one for one in found}
+    parsed = map(ModelStoreBinding.from_wire, bodies.values())
+    bindings = {one.metadata.name: one for one in parsed if not one.metadata.terminating}
+    prefetches = _existing_prefetches(kube, namespace, args)
+    name = args.binding or min(prefetches.keys() & bindings.keys(), default=None)
+    name = name or _choose_binding(list(bindings.values()), pool, pin=args.pin)
+    key = hashlib.sha256(repr(selector).encode()).hexdigest()[:8]
+    missing: list[tuple[Resource, Json]] = []
+    if name in bindings:
+        _require_quota([bindings[name]], args.quota)
+    elif name is None:
+        if pool is None:
+            raise DeliveryError(
+                f"{namespace} has no ModelStoreBinding: ask an administrator to run this command"
+            )
+        name = f"warm-{key}"
+        quota = _granted_quota(list(bindings.values()), args)
+        quota = quota or _needed_bytes(kube, namespace, args.artifact, pool)
+        stores, missing = _stores_for(pool, name, args.selector)
+        spec: Json = {"storeRefs": [{"name": store} for store in stores]}
+        spec |= {"quota": {"bytes": format_binary(quota)}, "allowPinned": args.pin}
+        missing.append(_object(MODEL_STORE_BINDINGS, name, namespace, spec))
+        bodies[name] = missing[-1][1]
+    spec = {"artifactRef": {"name": args.artifact}, "bindingRef": {"name": name}}
+    spec |= {"placement": {"nodeSelector": args.selector}, "retention": {"pinned": args.pin}}
+    # The name becomes a label's value, which has at most 63 characters.
+    suffix = hashlib.sha256(f"{args.artifact}/{name}/{key}".encode()).hexdigest()[:8]
+    _, new = _object(
+        MODEL_PREFETCHES, f"{args.artifact[:54].rstrip('.-')}-{suffix}", namespace, spec
+    )
+    return _Plan(pool, missing, bodies.get(name), prefetches.get(name, new), name in prefetches)
+
+
+def _existing_prefetches(kube: Kube, namespace: str, args: argparse.Namespace) -> dict[str, Json]:
+    """Return the prefetches that ask for the same as this command, by their bindings.
+
+    One with `minReady` is Available too early, and one with a TTL may never be again.
+    """
+    same = {}
     for body in list_all(kube, MODEL_PREFETCHES, namespace):
         found = ModelPrefetch.from_wire(body)
         if (
             found.spec.artifact_name == args.artifact
             and found.spec.placement.node_selector == Selector.from_wire(args.selector)
-            and args.binding in {None, found.spec.binding_name}
+            and not found.spec.min_ready
+            and found.spec.retention.ttl_seconds is None
             and not found.metadata.terminating
         ):
-            return body
-    return None
+            same[found.spec.binding_name] = body
+    return same
 
 
-def _reuse(kube: Kube, prefetch: Json, args: argparse.Namespace) -> Json:
-    """Add the pin to a prefetch if it is asked for, and return the object. A pin is never taken."""
+def _granted_quota(bindings: Sequence[ModelStoreBinding], args: argparse.Namespace) -> int | None:
+    """Return a new binding's quota, or None if neither the user nor another binding gives one.
+
+    Its stores may come to share a node with any other binding's, so it grants no more than each.
+    """
+    _require_quota(bindings, args.quota)
+    for binding in bindings:
+        if args.pin and not binding.spec.allow_pinned:
+            raise ConfigurationError(
+                f"the binding {binding.metadata.name} does not set allowPinned, so a new one does "
+                f"not either; {_advice(binding, {'allowPinned': True})}"
+            )
+    return args.quota or min((one.spec.quota_bytes for one in bindings), default=None)
+
+
+def _require_quota(bindings: Sequence[ModelStoreBinding], quota: int | None) -> None:
+    for binding in bindings:
+        if quota and quota > binding.spec.quota_bytes:
+            raise ConfigurationError(
+                f"the binding {binding.metadata.name} has a budget of "
+                f"{format_binary(binding.spec.quota_bytes)}, which this command never enlarges; "
+                f"{_advice(binding, {'quota': {'bytes': format_binary(quota)}})}"
+            )
+
+
+def _advice(binding: ModelStoreBinding, spec: Json) -> str:
+    namespace, name = binding.metadata.key
+    patch = command(
+        "kubectl patch {} {} -n {} --type=merge -p {}",
+        stored(MODEL_STORE_BINDINGS),
+        name,
+        namespace,
+        json.dumps({"spec": spec}, separators=(",", ":")),
+    )
+    return f"an administrator can run: {patch}"
+
+
+def _apply(kube: Kube, namespace: str, plan: _Plan, args: argparse.Namespace) -> None:
+    """Create the missing objects. If the binding refuses the prefetch, say how to widen it."""
+    try:
+        for kind, body in plan.missing:
+            _create(kube, kind, body, dry_run=args.dry_run)
+        if plan.is_reused:
+            _reuse(kube, plan.prefetch, args)
+        else:
+            _create(kube, MODEL_PREFETCHES, plan.prefetch, dry_run=args.dry_run)
+    except KubeError as error:
+        refusal = error.detail or str(error)
+        binding = ModelStoreBinding.from_wire(plan.binding) if plan.binding else None
+        if binding and PIN_NOT_ALLOWED in refusal:
+            refusal += f"; {_advice(binding, {'allowPinned': True})}"
+        elif binding and OVER_BUDGET in refusal:
+            size = "SIZE"  # a tenant cannot count the nodes
+            if plan.pool:
+                needed = _needed_bytes(kube, namespace, args.artifact, plan.pool)
+                size = format_binary(binding.spec.quota_bytes + needed)
+            refusal += f"; {_advice(binding, {'quota': {'bytes': size}})}"
+        elif isinstance(error, ForbiddenError):
+            refusal += "; --dry-run -o yaml prints the objects for an administrator"
+        raise DeliveryError(refusal) from None
+
+
+def _reuse(kube: Kube, prefetch: Json, args: argparse.Namespace) -> None:
+    """Add the pin to a prefetch and to its body, if it is asked for. A pin is never taken."""
     name, namespace = prefetch["metadata"]["name"], prefetch["metadata"]["namespace"]
-    spec = prefetch["spec"]
+    prefetch["spec"].pop("minReady", None)  # the server's default, which the first output lacked
     change = "unchanged"
     if args.pin and not ModelPrefetch.from_wire(prefetch).spec.retention.pinned:
         change = "pinned (dry run)" if args.dry_run else "pinned"
-        spec["retention"] = spec.get("retention", {}) | {"pinned": True}
+        prefetch["spec"]["retention"] = {"pinned": True}
         if not args.dry_run:
             patch = {"spec": {"retention": {"pinned": True}}}
             kube.merge_patch(MODEL_PREFETCHES, name, patch, namespace)
     note(f"modelprefetch/{name} {change}")
-    return _object(MODEL_PREFETCHES, name, namespace, spec)[1]
 
 
-def _missing_objects(
-    kube: Kube, namespace: str, args: argparse.Namespace
-) -> list[tuple[Resource, Json]]:
-    """Return a new prefetch, after the binding and the store that it needs and lacks."""
-    selector = Selector.from_wire(args.selector)
-    key = hashlib.sha256(repr(selector).encode()).hexdigest()[:8]
-    found = map(ModelStoreBinding.from_wire, list_all(kube, MODEL_STORE_BINDINGS, namespace))
-    bindings = [one for one in found if not one.metadata.terminating]
-    budget = max((one.spec.quota_bytes for one in bindings), default=None)
-    if budget and (args.quota or 0) > budget:
-        raise ConfigurationError(
-            f"{namespace} has a budget of {format_binary(budget)}, which this command never "
-            "enlarges: raise spec.quota.bytes of its ModelStoreBinding"
-        )
-    pool = _read_pool(kube, selector)
-    binding = args.binding or _choose_binding(bindings, pool, pin=args.pin)
-    missing: list[tuple[Resource, Json]] = []
-    if binding is None:
-        if pool is None:
-            raise DeliveryError(
-                f"{namespace} has no ModelStoreBinding: ask an administrator to run this command"
-            )
-        binding = f"warm-{key}"
-        stores, missing = _stores_for(pool, binding, args.selector)
-        # Bindings do not add up, so one that is as large as the largest enlarges nothing.
-        quota = budget or args.quota or _needed_bytes(kube, namespace, args.artifact, pool)
-        spec: Json = {"storeRefs": [{"name": name} for name in stores]}
-        spec |= {"quota": {"bytes": format_binary(quota)}, "allowPinned": args.pin}
-        missing.append(_object(MODEL_STORE_BINDINGS, binding, namespace, spec))
-    spec = {"artifactRef": {"name": args.artifact}, "bindingRef": {"name": binding}}
-    spec |= {"placement": {"nodeSelector": args.selector}, "retention": {"pinned": args.pin}}
-    # The name becomes a label's value, which has at most 63 characters.
-    suffix = hashlib.sha256(f"{args.artifact}/{binding}/{key}".encode()).hexdigest()[:8]
-    name = f"{args.artifact[:54].rstrip('.-')}-{suffix}"
-    return [*missing, _object(MODEL_PREFETCHES, name, namespace, spec)]
+def _own_objects(kube: Kube, plan: _Plan) -> list[Json]:
+    """Return the prefetch, after the stores and the binding that this command made for it.
+
+    Those that exist already are included, because a GitOps tool deletes what leaves its manifest.
+    """
+    found: list[tuple[Resource, Json]] = []
+    if plan.binding:
+        binding = ModelStoreBinding.from_wire(plan.binding)
+        new = {
+            body["metadata"]["name"]: body for kind, body in plan.missing if kind == MODEL_STORES
+        }
+        for name in filter(_OWN_NAME.search, binding.spec.store_names):
+            try:
+                if store := new.get(name) or get_or_none(kube, MODEL_STORES, name):
+                    found.append((MODEL_STORES, store))
+            except ForbiddenError:
+                note(f"The output lacks modelstore/{name}, which you may not read.")
+        if _OWN_NAME.search(binding.metadata.name):
+            found.append((MODEL_STORE_BINDINGS, plan.binding))
+    return [
+        _object(kind, one["metadata"]["name"], one["metadata"].get("namespace", ""), one["spec"])[1]
+        for kind, one in (*found, (MODEL_PREFETCHES, plan.prefetch))
+    ]
 
 
 def _read_pool(kube: Kube, selector: Selector) -> _Pool | None:
@@ -229,14 +351,13 @@ def _stores_for(
     # Of several stores, the first by name configures a node. The new one must not displace any.
     last = max((store.metadata.name for store in pool.stores), default="")
     if last >= name:
-        name = f"{last}-{name}"
+        leading = len(last) - len(last.lstrip("z"))
+        name = f"{'z' * (leading + 1)}-{name}"
     return [name], [_object(MODEL_STORES, name, "", {"nodeSelector": selector})]
 
 
 def _needed_bytes(kube: Kube, namespace: str, name: str, pool: _Pool) -> int:
     """Return the size of a model on all nodes of a pool, rounded up to whole GiB."""
-    if not pool.nodes:
-        raise ConfigurationError("no node matches; for a pool that is empty now, give --quota")
     artifact = find_mountable(kube, namespace, name)
     stores = list(ClusterObjects(kube).stores.values())
     (model,) = by_model([artifact], stores, None, None, whole_cluster=False)
@@ -255,13 +376,13 @@ def _create(kube: Kube, kind: Resource, body: Json, *, dry_run: bool) -> None:
     if dry_run:
         note(f"{title} created (dry run)")
         return
-    try:
-        kube.create(kind, body)
-    except ForbiddenError as error:
-        raise DeliveryError(
-            f"{error.detail or error}; --dry-run -o yaml prints the objects for an administrator"
-        ) from None
+    kube.create(kind, body)
     note(f"{title} created")
+
+
+def _artifact(text: str) -> str:
+    word, _, name = text.rpartition("/")
+    return name if kind_named(word) == MODEL_ARTIFACTS else text
 
 
 def _selector(text: str) -> Json:

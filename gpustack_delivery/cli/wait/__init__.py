@@ -13,7 +13,7 @@ from typing import Final
 from gpustack_delivery.api_types.duration import parse_duration
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments, open_cluster
 from gpustack_delivery.cli.wait.display import open_display
-from gpustack_delivery.cli.wait.observing import KINDS, NamedObject, Observation, Poller
+from gpustack_delivery.cli.wait.observing import NamedObject, Observation, Poller, kind_named
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.readiness import Stage
 from gpustack_delivery.errors import ConfigurationError, DeliveryError
@@ -90,8 +90,7 @@ def _describe(seen: Sequence[Observation], stage: Stage) -> str:
 
 def _named_object(text: str) -> NamedObject:
     word, _, name = text.partition("/")
-    kind = word.lower().partition(".")[0]  # `kubectl apply -o name` appends the group
-    resource = KINDS.get(kind) or KINDS.get(kind.removesuffix("s").removesuffix("e"))
+    resource = kind_named(word)
     if resource is None or not name:
         raise argparse.ArgumentTypeError(
             f"must be artifact/NAME, prefetch/NAME or pod/NAME: {text!r}"

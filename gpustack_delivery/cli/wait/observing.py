@@ -4,7 +4,7 @@ The caller needs only the permission to get those objects. The artifact, its `pr
 and the Pod's Events add detail if the caller may read them.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache, partial
@@ -53,7 +53,7 @@ from gpustack_delivery.kube.objects import (
 from gpustack_delivery.kube.responses import decode
 from gpustack_delivery.ports import Kube
 
-KINDS: Final = {
+_KINDS: Final = {
     **dict.fromkeys(("artifact", "modelartifact", "mart"), MODEL_ARTIFACTS),
     **dict.fromkeys(("prefetch", "modelprefetch", "mpf"), MODEL_PREFETCHES),
     **dict.fromkeys(("pod", "po"), PODS),
@@ -66,6 +66,12 @@ _OWNERS: Final = (
     Resource("batch", "v1", "jobs", "Job"),
 )
 _PROGRESS_SECONDS: Final = 15.0
+
+
+def kind_named(word: str) -> Resource | None:
+    """Return the kind that a word before a slash names, in any of kubectl's spellings."""
+    kind = word.lower().partition(".")[0]  # `kubectl apply -o name` appends the group
+    return _KINDS.get(kind) or _KINDS.get(kind.removesuffix("s").removesuffix("e"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,13 +100,21 @@ class Poller:
     """Polls the state of the objects named on the command line, and of a selector's Pods."""
 
     def __init__(
-        self, kube: Kube, namespace: str, objects: Sequence[NamedObject], selector: str, nodes: int
+        self,
+        kube: Kube,
+        namespace: str,
+        objects: Sequence[NamedObject],
+        selector: str,
+        nodes: int,
+        *,
+        judge_prefetch: Callable[[ModelPrefetch], Readiness] = of_prefetch,
     ) -> None:
         self._kube = kube
         self._namespace = namespace
         self._objects = dict.fromkeys(objects)
         self._selector = selector
         self._nodes = nodes
+        self._judge_prefetch = judge_prefetch
         self._existed: set[NamedObject] = set()
         self._last: list[Observation] = []
         self._others = OtherVolumes(kube)
@@ -142,7 +156,7 @@ class Poller:
             state = of_artifact(ModelArtifact.from_wire(body), self._nodes)
             return self._measured(name, state, [named.name])
         prefetch = ModelPrefetch.from_wire(body)
-        state = of_prefetch(prefetch)
+        state = self._judge_prefetch(prefetch)
         artifact = prefetch.spec.artifact_name
         with suppress(ForbiddenError):
             if state.stage is Stage.WAITING:

@@ -1,5 +1,7 @@
 """`gpustack-delivery warm`, with the real worker and plugins on the emulator."""
 
+import json
+import shlex
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
@@ -8,6 +10,7 @@ import yaml
 
 from gpustack_delivery.api_types.selector import Selector, parse_selector
 from gpustack_delivery.cli.commands import load
+from gpustack_delivery.errors import DeliveryError
 from tests.unit.cli.fleet.harness import NODES, killed
 from tests.unit.cli.team import tenant
 from tests.unit.installed.installation import API
@@ -36,6 +39,15 @@ def warm(fleet, *flags, status=0):
     return fleet.run("warm", "tiny", "-n=team-a", "--no-wait", *flags, status=status)
 
 
+def followed(fleet, *flags):
+    command, parser = load("warm")
+    args = parser.read(["tiny", "-n=team-a", "--timeout=1h", *flags])
+    with ThreadPoolExecutor(1) as pool:
+        status = pool.submit(command.run, args, fleet.env.clock)
+        fleet.env.until(status.done, "the command ends")
+    return status.result()
+
+
 def add(client, kind, name, **spec):
     metadata = {"name": name} | ({} if kind == "ModelStore" else {"namespace": "team-a"})
     client.create({"apiVersion": API, "kind": kind, "metadata": metadata, "spec": spec})
@@ -51,12 +63,7 @@ def counts(client):
 
 
 def test_the_model_is_pinned_on_the_selected_node_when_the_command_ends(fleet, client, capsys):
-    command, parser = load("warm")
-    args = parser.read(["tiny", "-n=team-a", f"-l={HOST}=node-b", "--pin", "--timeout=1h"])
-    with ThreadPoolExecutor(1) as pool:
-        status = pool.submit(command.run, args, fleet.env.clock)
-        fleet.env.until(status.done, "the command ends")
-    assert status.result() == 0
+    assert followed(fleet, f"-l={HOST}=node-b", "--pin") == 0
     assert "1 of 1 node ready" in capsys.readouterr().err
     digest = fleet.env.resolved("tiny", "team-a")
     assert fleet.holders(digest) == ["node-b"]
@@ -71,7 +78,7 @@ def test_the_objects_for_git_can_be_applied_and_are_then_found(fleet, client):
     assert objects[1]["spec"]["quota"] == {"bytes": "1Gi"}
     for one in objects:
         client.create(one)
-    warm(fleet, "--all")
+    assert warm(fleet, "--all", "-o=json").items == objects
     assert counts(client) == [1, 1, 1]
 
 
@@ -84,6 +91,37 @@ def test_an_existing_budget_is_never_enlarged(fleet, client):
     assert "more than the 1.0 KiB" in warm(fleet, f"-l={HOST}=node-b", status=1).err
     quotas = {one["spec"]["quota"]["bytes"] for one in client.list(API, "ModelStoreBinding")}
     assert quotas == {"1Ki"}
+
+
+def test_a_new_binding_grants_no_more_than_any_other(fleet, client):
+    add_budget(client, "node-a", "100Gi")
+    add(client, "ModelStore", "cpu", nodeSelector={"matchLabels": {HOST: "node-b"}})
+    add(client, "ModelStoreBinding", "cpu", storeRefs=[{"name": "cpu"}], quota={"bytes": "10Ti"})
+    assert "allowPinned" in warm(fleet, "--all", "--pin", status=2).err
+    assert "never enlarges" in warm(fleet, "--all", "--quota=1Ti", status=2).err
+    assert counts(client) == [2, 2, 0]
+    for flags, quota in (([], "100Gi"), (["--quota=5Gi"], "5Gi")):
+        binding, _ = warm(fleet, "--all", "--dry-run", "-o=json", *flags).items
+        assert binding["spec"]["quota"] == {"bytes": quota}
+
+
+@pytest.mark.parametrize("flags", [[], ["--pin"]])
+def test_the_patch_that_a_refusal_prints_lifts_it(fleet, client, flags):
+    add_budget(client, "node-a", "1Gi" if flags else "1Ki")
+    refusal = warm(fleet, f"-l={HOST}=node-a", *flags, status=1).err
+    _, name, _, namespace, _, _, patch = shlex.split(refusal.partition("kubectl patch")[2])
+    client.patch(API, "ModelStoreBinding", name, json.loads(patch), namespace=namespace)
+    warm(fleet, f"-l={HOST}=node-a", *flags)
+
+
+@pytest.mark.parametrize("more", [{"minReady": 1}, {"retention": {"ttlAfterLastUse": "1h"}}, {}])
+def test_only_a_prefetch_that_means_the_same_is_reused(fleet, client, more):
+    add_budget(client, "node-a", "1Gi")
+    refs = {"artifactRef": {"name": "tiny"}, "bindingRef": {"name": "zone"}}
+    placement = {"nodeSelector": {"matchLabels": {HOST: "node-a"}}}
+    add(client, "ModelPrefetch", "theirs", **refs, placement=placement, **more)
+    done = fleet.run("warm", "mart/tiny", "-n=team-a", f"-l={HOST}=node-a", "--no-wait", "-o=json")
+    assert [one["metadata"]["name"] == "theirs" for one in done.items] == [not more]
 
 
 def test_an_existing_store_is_used_and_never_displaced(fleet, client):
@@ -110,8 +148,20 @@ def test_a_tenant_uses_its_binding_or_is_told_to_ask(fleet, client):
 def test_a_selector_without_nodes_creates_nothing_unless_a_quota_is_given(fleet, client):
     assert "no node matches" in warm(fleet, "-l=pool=typo", status=2).err
     assert counts(client) == [0, 0, 0]
-    warm(fleet, "-l=pool=empty", "--quota=1Ti")
+    with pytest.raises(DeliveryError, match="no node is a target"):
+        followed(fleet, "-l=pool=empty", "--quota=1Ti")
     assert counts(client) == [1, 1, 1]
+    assert "no node matches" in warm(fleet, "-l=pool=typo", status=2).err
+    assert counts(client) == [1, 1, 1]
+
+
+def test_a_node_without_a_plugin_is_named_once_the_others_are_warm(fleet, client):
+    fleet.env.cluster.add_node("bare")
+    try:
+        with pytest.raises(DeliveryError, match=r"2 of 3 nodes ready.*bare: .*the prefetch stays"):
+            followed(fleet, "--all")
+    finally:
+        client.delete("v1", "Node", "bare")
 
 
 @pytest.mark.parametrize("at", [*Random(1).sample(range(1, 8), 1), 8, 9, 10])  # noqa: S311 - test data
