@@ -7,28 +7,43 @@ and keeps a copy that is mounted or pinned by then. Exit status 0 means that no 
 import argparse
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import redirect_stdout, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
+from math import inf
 from typing import Final
 
 import msgspec
 
-from gpustack_delivery.api_types.artifact import DEGRADED, ModelArtifact
 from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.grant import ModelGrant, uploaded_to
-from gpustack_delivery.api_types.node_store import MAX_MODELS, MODELS_DAMAGED, ModelState
+from gpustack_delivery.api_types.node_store import (
+    MAX_MODELS,
+    MODELS_DAMAGED,
+    ModelState,
+    NodeModelStore,
+)
 from gpustack_delivery.api_types.prefetch import ModelPrefetch
-from gpustack_delivery.api_types.resources import MODEL_GRANTS, MODEL_PREFETCHES, PODS, Json
+from gpustack_delivery.api_types.resources import (
+    MODEL_ARTIFACTS,
+    MODEL_GRANTS,
+    MODEL_PREFETCHES,
+    PODS,
+    Json,
+)
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments
 from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.fleet.plugins import Plugins, add_plugin_namespace
 from gpustack_delivery.cli.fleet.session import add_dry_run, note, session
 from gpustack_delivery.cli.wait import duration
-from gpustack_delivery.decisions.inventory import ListedModel, by_model
+from gpustack_delivery.cli.wait.observing import kind_named
+from gpustack_delivery.decisions.health import CACHE_FAILED, NodeEvidence, NodeState, judge_node
+from gpustack_delivery.decisions.inventory import ListedModel, PodUse, all_copies, by_model
 from gpustack_delivery.decisions.messages import abbreviate, count
 from gpustack_delivery.decisions.node.reporting import format_size
-from gpustack_delivery.errors import ConfigurationError, DeliveryError, HostError
+from gpustack_delivery.decisions.only_copies import has_source
+from gpustack_delivery.errors import ConfigurationError, DeliveryError, ForbiddenError, HostError
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.store.selecting import matching, select_among
@@ -95,19 +110,20 @@ def run(args: argparse.Namespace) -> int:
             list(objects.artifacts.values()),
             list(objects.stores.values()),
             prefetches,
-            list_all(kube, PODS),
+            None,
             whole_cluster=True,
             grants=list(map(ModelGrant.from_wire, objects.all(MODEL_GRANTS))),
         )
         digest = _digest_of(args.model, namespace, models)
         models = [model for model in models if model.digest == digest]
-        copies = list(_plan(objects, digest, models))
-    has_source = any(_has_source(model.artifact) for model in models if model.artifact)
+        copies = list(_plan(objects, plugins, digest, models))
+    is_replaceable = _is_replaceable(objects, digest, models)
     _announce(digest, models, prefetches)
-    if copies and not args.output:
-        write_table([_row(copy) for copy in copies])
+    if copies:
+        with redirect_stdout(sys.stderr if args.output else sys.stdout):
+            write_table([_row(copy) for copy in copies])
     planned = [copy for copy in copies if copy.result is _Result.PLANNED]
-    if planned and not has_source:
+    if planned and not is_replaceable:
         note("No source is known to have this model, so these may be its only copies.")
         if not (args.yes or args.dry_run):
             _confirm(f"Remove it from {count(len(planned), 'node')}?")
@@ -116,7 +132,7 @@ def run(args: argparse.Namespace) -> int:
         copies = in_parallel(remove, copies, threads=_AT_ONCE)
     if args.output:
         items = [_to_wire(copy) for copy in copies]
-        write_data({"digest": digest, "hasSource": has_source, "items": items}, args.output)
+        write_data({"digest": digest, "hasSource": is_replaceable, "items": items}, args.output)
     if args.dry_run:
         note(f"It would be removed from {count(len(planned), 'node')} (dry run).")
         return 0
@@ -129,6 +145,8 @@ def _digest_of(text: str, namespace: str, models: Sequence[ListedModel]) -> str:
         known = {model.digest for model in models}
         return select_among(known, [text], "")[0] if matching(known, text) else text
     prefix, _, name = text.rpartition("/")
+    if kind_named(prefix) == MODEL_ARTIFACTS:
+        prefix = ""
     named = {model.artifact.metadata.key: model for model in models if model.artifact}
     model = named.get((prefix or namespace, name))
     if model is None:
@@ -141,30 +159,32 @@ def _digest_of(text: str, namespace: str, models: Sequence[ListedModel]) -> str:
     return model.digest
 
 
-def _plan(objects: ClusterObjects, digest: str, models: Sequence[ListedModel]) -> Iterator[_Copy]:
+def _plan(
+    objects: ClusterObjects, plugins: Plugins, digest: str, models: Sequence[ListedModel]
+) -> Iterator[_Copy]:
     """Yield the nodes that list the model, and those that may have it without listing it."""
     grants = (one for one in objects.all(MODEL_GRANTS) if one["spec"]["manifestDigest"] == digest)
     uploaded = uploaded_to(grants)
-    pods = [pod for model in models for pod in model.pods or ()]
+    pods = _users(objects, digest, models)
     pins = [
         f"{model.artifact.metadata.namespace}/{name}"
         for model in models
         if model.artifact
         for name in model.pins or ()
     ]
-    for node, store in sorted(objects.stores.items()):
+    for node in sorted(objects.stores.keys() | plugins.pods.keys()):
+        store = objects.stores.get(node)
         entry = objects.entry(node, digest)
-        is_pinned = any(one.startswith(digest) for one in store.spec.pinned)
+        is_pinned = store is not None and any(one.startswith(digest) for one in store.spec.pinned)
         if entry is None:
-            if len(store.status.models.possibly_stale) >= MAX_MODELS:
-                reason = f"if it is there: the node lists only {MAX_MODELS} models"
-            elif node in uploaded:
-                reason = "if an upload has left it there"
-            elif holds(store.status.conditions, MODELS_DAMAGED):
-                reason = "if a damaged copy is there"
-            else:
+            doubt = _doubt(store, is_reachable=node in plugins.pods)
+            if doubt == CACHE_FAILED:  # without its disk, the node would answer that it has no copy
+                yield _Copy(node, _Result.FAILED, doubt)
+                continue
+            if not doubt and node not in uploaded:
                 continue
             if not is_pinned:
+                reason = f"if it is there: {doubt or 'an upload may have left it'}"
                 yield _Copy(node, _Result.PLANNED, reason)
                 continue
         holders = []
@@ -182,11 +202,39 @@ def _plan(objects: ClusterObjects, digest: str, models: Sequence[ListedModel]) -
             yield _Copy(node, _Result.PLANNED, "unused", size_bytes)
 
 
-def _has_source(artifact: ModelArtifact) -> bool:
-    """Return whether an artifact's source has listed the model, and has not failed since."""
-    status = artifact.status
-    is_proved = status.is_resolved and status.resolved is not None and status.resolved.is_proved
-    return is_proved and not holds(status.conditions, DEGRADED)
+def _doubt(store: NodeModelStore | None, *, is_reachable: bool) -> str | None:
+    """Return why a node may have a model that it does not list, or None."""
+    health = judge_node(NodeEvidence(store), now=inf)
+    if store is None or health.outage or health.state is NodeState.NOT_REPORTING:
+        return health.outage or health.why
+    if not is_reachable:
+        return "it has no ready plugin Pod"
+    if len(store.status.models.possibly_stale) >= MAX_MODELS:
+        return f"the node lists only {MAX_MODELS} models"
+    if holds(store.status.conditions, MODELS_DAMAGED):
+        return "the node has damaged copies"
+    return None
+
+
+def _users(objects: ClusterObjects, digest: str, models: Sequence[ListedModel]) -> list[PodUse]:
+    """Return the Pods that use a mounted model in its artifacts' namespaces, where visible."""
+    if not any(copy.entry.referenced for copy in all_copies(models)):
+        return []
+    artifacts = [model.artifact for model in models if model.artifact]
+    pods: list[Json] = []
+    for namespace in sorted({artifact.metadata.namespace for artifact in artifacts}):
+        with suppress(ForbiddenError):
+            pods += list_all(objects.kube, PODS, namespace)
+    used = by_model(artifacts, None, None, pods, whole_cluster=False)
+    return [pod for model in used if model.digest == digest for pod in model.pods or ()]
+
+
+def _is_replaceable(objects: ClusterObjects, digest: str, models: Sequence[ListedModel]) -> bool:
+    """Return whether a source has the model, and no node is told to keep it as the only copy."""
+    if any(digest in store.spec.kept for store in objects.stores.values()):
+        return False
+    imported_at = max((copy.entry.imported_time or 0.0 for copy in all_copies(models)), default=0.0)
+    return has_source([model.artifact for model in models if model.artifact], imported_at)
 
 
 def _announce(
@@ -194,6 +242,9 @@ def _announce(
 ) -> None:
     keys = [model.artifact.metadata.key for model in models if model.artifact]
     note(f"{digest}, named by {abbreviate(['/'.join(key) for key in keys]) or 'no artifact'}")
+    granted = sorted({grant.spec.namespace for model in models for grant in model.grants or ()})
+    if granted:
+        note(f"It is granted to {abbreviate(granted)}.")
     for prefetch in prefetches:
         namespace, name = prefetch.metadata.key
         if (namespace, prefetch.spec.artifact_name) in keys and not prefetch.spec.retention.pinned:
@@ -212,6 +263,12 @@ def _confirm(question: str) -> None:
 def _remove(plugins: Plugins, digest: str, timeout_seconds: float, copy: _Copy) -> _Copy:
     if copy.result is not _Result.PLANNED:
         return copy
+    done = _ask(plugins, digest, timeout_seconds, copy)
+    note(f"{done.node}: {done.result.lower()}")
+    return done
+
+
+def _ask(plugins: Plugins, digest: str, timeout_seconds: float, copy: _Copy) -> _Copy:
     words = (f"--remove={digest}", f"--remove-partials={digest}", "--ignore-not-found")
     try:
         said = plugins.run(copy.node, "gc", *words, "-o=json", timeout_seconds=timeout_seconds)
@@ -236,7 +293,7 @@ def _summarize(copies: Sequence[_Copy], tell: Callable[[str], None]) -> int:
 
 
 def _row(copy: _Copy) -> dict[str, str]:
-    action = "keep" if copy.result is _Result.KEPT else "remove"
+    action = {_Result.KEPT: "keep", _Result.FAILED: "skip"}.get(copy.result, "remove")
     size = format_size(copy.size_bytes) if copy.size_bytes else "-"
     return {"NODE": copy.node, "SIZE": size, "ACTION": action, "REASON": copy.reason}
 

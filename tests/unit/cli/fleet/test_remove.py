@@ -4,11 +4,23 @@ import io
 import signal
 import subprocess
 import sys
+from dataclasses import replace
 from random import Random
 
 import pytest
 
+from gpustack_delivery.api_types.conditions import FALSE, Condition
+from gpustack_delivery.api_types.grant import GrantSpec
+from gpustack_delivery.api_types.node_store import (
+    NOTHING_MOUNTS,
+    READY,
+    NodeStoreStatus,
+    OutageRecord,
+    ReportedModels,
+)
+from gpustack_delivery.cli.doctor.objects import ClusterObjects
 from gpustack_delivery.cli.fleet import remove
+from gpustack_delivery.errors import ForbiddenError
 from tests.unit.cli.fleet.harness import NODES, model
 from tests.unit.cli.team import add_prefetch
 from tests.unit.installed.installation import API
@@ -43,7 +55,9 @@ def test_a_mounted_copy_is_named_and_kept_and_the_other_is_removed(fleet, tmp_pa
     plan = fleet.run("remove", "v1", "-n=team-a", "--dry-run").out
     assert "keep     mounted by team-a/v1-node-a" in plan
     assert (fleet.calls(), fleet.holders(digest)) == ([], list(NODES))
+    assert plan in fleet.run("remove", "mart/v1", "-n=team-a", "--dry-run", "-o=json").err
     done = fleet.run("remove", "team-a/v1", status=1)
+    assert "node-b: removed" in done.err
     assert done.out == f"{plan}Removed from 1 node, 8.0 KiB freed.\n"
     assert (fleet.calls(), fleet.holders(digest)) == (["node-b"], ["node-a"])
 
@@ -80,6 +94,76 @@ def test_a_model_without_a_source_is_removed_only_after_a_yes(fleet, tmp_path, m
         monkeypatch.setattr(sys, "stdin", stdin)
         assert "only copies" in fleet.run("remove", digest, status=status).err
     assert not fleet.holders(digest)
+
+
+def misreport(monkeypatch, change):
+    """Have the command see a changed NodeModelStore of node-a."""
+    read = ClusterObjects.stores.func
+
+    def stores(objects):
+        found = read(objects)
+        return found | {"node-a": change(found["node-a"])}
+
+    monkeypatch.setattr(ClusterObjects, "stores", property(stores))
+
+
+def test_an_import_has_a_source_only_if_that_was_checked_later(fleet, tmp_path, monkeypatch):
+    digest = cached(fleet, tmp_path, "v9", 9, ["node-a"])
+    release(fleet, "v9", digest, "node-a")
+    fleet.env.cluster.client.create(GrantSpec("team-a", digest).to_object())
+    imported_at = fleet.env.clock.now() + 1
+
+    def imported(store):
+        entries = (
+            replace(one, imported_time=imported_at) for one in store.status.models.possibly_stale
+        )
+        return replace(store, status=replace(store.status, models=ReportedModels(tuple(entries))))
+
+    misreport(monkeypatch, imported)
+    said = fleet.run("remove", digest, status=2).err
+    assert "only copies" in said
+    assert "granted to team-a" in said
+    imported_at -= 86400
+    assert "only copies" not in fleet.run("remove", digest).err
+
+
+def test_a_copy_that_the_worker_keeps_is_not_removed_unasked(fleet, tmp_path, monkeypatch):
+    digest = cached(fleet, tmp_path, "v10", 10, ["node-a"])
+    release(fleet, "v10", digest, "node-a")
+    misreport(monkeypatch, lambda store: replace(store, spec=replace(store.spec, kept=(digest,))))
+    assert "only copies" in fleet.run("remove", digest, status=2).err
+
+
+_NO_DISK = NodeStoreStatus(conditions=(Condition(READY, FALSE, "", NOTHING_MOUNTS),))
+
+
+@pytest.mark.parametrize(
+    ("change", "result"),
+    [
+        ({"status": _NO_DISK}, "Failed"),
+        ({"status": NodeStoreStatus()}, "Absent"),
+        ({"outage": OutageRecord(1, "the node is not ready")}, "Absent"),
+    ],
+)
+def test_a_node_that_cannot_report_is_asked_or_named(fleet, monkeypatch, change, result):
+    misreport(monkeypatch, lambda store: replace(store, **change))
+    done = fleet.run("remove", f"sha256:{'b' * 12}", "-y", "-o=json", status=result == "Failed")
+    assert results(done)["node-a"] == result
+
+
+def test_pods_are_listed_only_to_name_who_mounts_a_copy(fleet, tmp_path, monkeypatch):
+    digest = cached(fleet, tmp_path, "v11", 11, ["node-a"])
+    asked = []
+
+    def forbidden(_kube, _kind, namespace=""):
+        asked.append(namespace)
+        raise ForbiddenError("pods is forbidden")
+
+    monkeypatch.setattr(remove, "list_all", forbidden)
+    assert "mounted by a Pod" in fleet.run("remove", digest, status=1).out
+    release(fleet, "v11", digest, "node-a")
+    fleet.run("remove", digest)
+    assert asked == ["team-a"]
 
 
 def test_an_unfinished_upload_is_removed(fleet, tmp_path):
