@@ -5,8 +5,7 @@ Nothing is retried here; the caller decides when to retry.
 
 import json
 import re
-import threading
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -33,7 +32,6 @@ from gpustack_delivery.decisions.refusals import (
 )
 from gpustack_delivery.decisions.settings import ENDPOINTS
 from gpustack_delivery.errors import ConfigurationError, ResolutionReason, SourceError
-from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.net.http import (
     BODY_LIMIT_BYTES,
     CredentialError,
@@ -42,14 +40,11 @@ from gpustack_delivery.net.http import (
     RateLimitedError,
     TransportError,
 )
-from gpustack_delivery.net.open_requests import current_request, tracked_by
 from gpustack_delivery.net.redirects import RedirectChain, RedirectRefusedError, is_login_page
 from gpustack_delivery.net.signing import TOO_LONG, Credential, signer_of
 from gpustack_delivery.net.transport import BodyTooLargeError, is_compressed
 from gpustack_delivery.redaction import Token, quote_server
-from gpustack_delivery.sources.timeouts import SourceCall
 
-_REQUESTS_AT_ONCE: Final = 8
 _NO_HEAD: Final = frozenset({400, 404, 405, 406, 500, 501})
 _FILE_HEADERS: Final = ("X-Repo-Commit", "X-Linked-Etag", "X-Linked-Size")
 _PLAIN: Final = {"Accept-Encoding": "identity"}  # so that Content-Length is the file's size
@@ -163,25 +158,6 @@ def within_limit(what: str, limit_bytes: int) -> Iterator[None]:
             raise
         message = f"{what} is over {limit_bytes >> 20} MiB"
         raise SourceError(ResolutionReason.MANIFEST_TOO_LARGE, message).in_public() from None
-
-
-def for_each(request: Callable[[ManifestEntry], None], files: Sequence[ManifestEntry]) -> None:
-    """Make a request for each file, several at once; the first failure stops the rest."""
-    operation = current_request()
-    counting = threading.Lock()
-
-    def tracked(entry: ManifestEntry) -> None:
-        with tracked_by(operation):
-            try:
-                request(entry)
-            except SourceError as error:
-                error.path = entry.path
-                raise
-        if isinstance(operation, SourceCall):
-            with counting:
-                operation.answered_files += 1
-
-    in_parallel(tracked, files, threads=_REQUESTS_AT_ONCE)
 
 
 def named_endpoint(kind: SourceKind, endpoints: str, name: str) -> NamedEndpoint:

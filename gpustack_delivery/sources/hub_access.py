@@ -16,7 +16,8 @@ from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.net.http import Http, HttpResponse
 from gpustack_delivery.net.signing import Credential
 from gpustack_delivery.net.transport import is_compressed
-from gpustack_delivery.sources.api import check_access, for_each, no_proof
+from gpustack_delivery.sources.api import check_access, no_proof
+from gpustack_delivery.sources.timeouts import for_each
 
 MOST_FILES: Final = 8
 # A gated repository may show these files to everybody.

@@ -27,7 +27,6 @@ from gpustack_delivery.signatures.bundles import SIGN_AGAIN, not_signed
 from gpustack_delivery.sources.api import (
     call,
     decode,
-    for_each,
     get_file,
     invalid,
     named_endpoint,
@@ -38,6 +37,7 @@ from gpustack_delivery.sources.api import (
     within_limit,
 )
 from gpustack_delivery.sources.oci_login import RegistryLogin
+from gpustack_delivery.sources.timeouts import for_each
 
 OCI_MANIFEST_BYTES: Final = 4 << 20
 """The largest OCI manifest that we read, a size that registries should accept."""

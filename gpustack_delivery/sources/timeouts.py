@@ -11,15 +11,18 @@ at a time, up to `LONGEST_CALL_SECONDS`.
 """
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from gpustack_delivery.host.threads import start
-from gpustack_delivery.net.open_requests import OpenRequest, tracked_by
+from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.errors import SourceError
+from gpustack_delivery.host.threads import in_parallel, start
+from gpustack_delivery.net.open_requests import OpenRequest, current_request, tracked_by
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.waiting import wait_until
 
+_REQUESTS_AT_ONCE: Final = 8
 SOURCE_CALL_SECONDS: Final = 300.0
 LONGEST_CALL_SECONDS: Final = 1800.0
 
@@ -103,3 +106,22 @@ class SourceTimeouts:
                 open_request.granted_seconds += SOURCE_CALL_SECONDS
             if open_request in self._open_requests:
                 open_request.abort()
+
+
+def for_each(request: Callable[[ManifestEntry], None], files: Sequence[ManifestEntry]) -> None:
+    """Make a request for each file, several at once; the first failure stops the rest."""
+    operation = current_request()
+    counting = threading.Lock()
+
+    def tracked(entry: ManifestEntry) -> None:
+        with tracked_by(operation):
+            try:
+                request(entry)
+            except SourceError as error:
+                error.path = entry.path
+                raise
+        if isinstance(operation, SourceCall):
+            with counting:
+                operation.answered_files += 1
+
+    in_parallel(tracked, files, threads=_REQUESTS_AT_ONCE)

@@ -18,8 +18,9 @@ from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.signatures.bundles import SIGN_AGAIN, not_signed, verify_bundle
 from gpustack_delivery.signatures.policy import TrustedSigner
-from gpustack_delivery.sources.api import for_each, unavailable
+from gpustack_delivery.sources.api import unavailable
 from gpustack_delivery.sources.checksums import SIGNATURE, is_wanted, needs_checksum, stored_path
+from gpustack_delivery.sources.timeouts import for_each
 
 # The files that need no signature, each with the size up to which it is exempt. A hub writes
 # .gitattributes after the publisher has signed the folder.

@@ -25,7 +25,6 @@ from gpustack_delivery.net.http import BODY_LIMIT_BYTES, Http
 from gpustack_delivery.ports import Signer, SourceClient
 from gpustack_delivery.redaction import Token
 from gpustack_delivery.sources.api import (
-    for_each,
     invalid,
     named_endpoint,
     no_proof,
@@ -45,6 +44,7 @@ from gpustack_delivery.sources.checksums import (
     read_checksums,
     stored_path,
 )
+from gpustack_delivery.sources.timeouts import for_each
 
 _CLIENTS: Final[Mapping[SourceKind, type[S3Folder | AzureFolder]]] = {
     SourceKind.S3: S3Folder,

@@ -13,8 +13,7 @@ from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.httpd import Request, Response, Server
 from gpustack_delivery.ports import SourceClient
-from gpustack_delivery.sources.api import for_each
-from gpustack_delivery.sources.timeouts import SOURCE_CALL_SECONDS, SourceTimeouts
+from gpustack_delivery.sources.timeouts import SOURCE_CALL_SECONDS, SourceTimeouts, for_each
 from gpustack_delivery.worker.source_clients import open_source_client
 from spec_tests.waiting import eventually
 from tests.unit.fakes import ManualClock
