@@ -20,7 +20,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from emulator.access.features import Features
-from emulator.chart import ChartError, given, render
+from emulator.chart import ChartError, given, render, with_any_image
 from emulator.clock import ManualClock
 from emulator.clock_service import ClockService
 from emulator.cluster import Cluster
@@ -161,7 +161,7 @@ def _up(arguments: argparse.Namespace, stack: ExitStack) -> None:
             arguments.chart,
             release=arguments.release,
             namespace=arguments.namespace,
-            values=values,
+            values=with_any_image(arguments.chart, values),
             kubernetes=arguments.kubernetes,
         )
     routes = dict(map(_route, arguments.route))

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 import yaml
 
-from emulator.chart import render
+from emulator.chart import render, with_any_image
 from emulator.chart.values import LOADER
 from emulator.contracts import Json
 from spec_tests import contract
@@ -171,7 +171,7 @@ def _render(chart: Path, release: str, namespace: str, values: str, kubernetes: 
         chart,
         release=release,
         namespace=namespace,
-        values=json.loads(values),
+        values=with_any_image(chart, json.loads(values)),
         kubernetes=kubernetes,
     )
 

@@ -82,21 +82,21 @@ def test_a_second_signal_changes_nothing(model: Path, capsys: pytest.CaptureFixt
 
 
 def test_a_chart_is_applied_with_values(tmp_path: Path) -> None:
-    """`--set` reaches the chart's templates before anything is applied."""
+    """`--set` reaches the chart's templates before anything is applied, and no image is needed."""
     (tmp_path / "templates").mkdir()
     (tmp_path / "Chart.yaml").write_text("apiVersion: v2\nname: sample\nversion: 1.2.3\n", "utf-8")
-    (tmp_path / "values.yaml").write_text("color: red\n", "utf-8")
+    (tmp_path / "values.yaml").write_text("color: red\nimage: {repository: ''}\n", "utf-8")
     (tmp_path / "templates" / "map.yaml").write_text(
         "apiVersion: v1\nkind: ConfigMap\n"
         "metadata: {name: sample, namespace: {{ .Release.Namespace }}}\n"
-        "data: {color: {{ .Values.color }}}\n",
+        "data: {color: {{ .Values.color }}, image: {{ .Values.image.repository }}}\n",
         "utf-8",
     )
     arguments = ["--chart", str(tmp_path), "--set", "color=blue", "--namespace", "default"]
     with started("up", *arguments) as lines:
         status, response = HttpClient(Path(lines[0])).send("GET", f"{MAPS}/sample")
     assert status == 200
-    assert response["data"] == {"color": "blue"}
+    assert response["data"] == {"color": "blue", "image": "registry.example/image"}
 
 
 @pytest.fixture

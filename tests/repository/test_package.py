@@ -101,7 +101,7 @@ def test_the_installed_package_runs_the_demo(wheel: Path, tmp_path: Path) -> Non
 
 def test_a_build_without_git_can_be_told_its_commit(tmp_path, monkeypatch):
     """GPUSTACK_DELIVERY_BUILD supplies the commit, and must match the package's version."""
-    for name in ("setup.py", "gpustack_delivery/version.py"):
+    for name in ("setup.py", "gpustack_delivery/__init__.py", "gpustack_delivery/version.py"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
     project = '[project]\nname = "a"\nversion = "1.2.3"\n'

@@ -87,7 +87,7 @@ def mount(node):
 
 
 def collection(node, *, full=False):
-    spec = SimpleNamespace(pinned={DIGESTS["pinned"]})
+    spec = SimpleNamespace(pinned={DIGESTS["pinned"]}, kept=())
     node.disk.used_bytes = 0
     if full:
         spec.pinned.add(DIGESTS["old"])

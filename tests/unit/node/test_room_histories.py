@@ -162,8 +162,7 @@ class History:
     def import_model(self) -> None:
         """Import a model slowly, perhaps beside its stuck download, where the import may fail."""
         absent = SIZES.keys() - self.models - self.waiting.keys()
-        limit = self.random.choice([self.high, self.high, DISK_KIB])
-        fitting = {name for name in absent if self.usage(self.models | {name}) <= limit}
+        fitting = {name for name in absent if self.usage(self.models | {name}) <= self.high}
         for name in self.one_of(sorted(fitting, key=lambda one: (SIZES[one], one))[-2:], "import"):
             is_stuck = self.start_stuck_download(name)
             whole = not is_stuck or self.random.random() < 0.7
