@@ -36,6 +36,8 @@ _SILENT_REPOSITORIES: Final = 3
 _SLOW_SECONDS: Final = 2.0
 # A rate limit postpones checks. But one that lets none through for this long fails them.
 _LIMITED_SECONDS: Final = 240.0
+# After an upgrade, the downloads that restarted plugins resume get the hub's rate limit first.
+PROOF_DELAY_SECONDS: Final = 120.0
 _ALWAYS_LIMITED: Final = StepFailure(
     ResolutionReason.SOURCE_UNAVAILABLE,
     "the server has answered only HTTP 429 (too many requests)",
@@ -117,7 +119,8 @@ class ConnectionChecks:
             turn = changes.turn_seconds(artifact, this_round.artifacts)
             if answer is not None and login in this_round.paused_until:
                 turn += changes.LONGEST_ROUND_SECONDS  # repetitions must not starve first checks
-            wait = this_round.paused_until.get(login, this_round.began) + turn - now
+            first = this_round.began + (0.0 if change else PROOF_DELAY_SECONDS)
+            wait = this_round.paused_until.get(login, first) + turn - now
             if wait <= 0:
                 answer = self._ask(this_round, artifact, source, login)
                 if answer is None:

@@ -12,6 +12,7 @@ from gpustack_delivery.decisions import settings
 from gpustack_delivery.errors import ResolutionReason, SourceError
 from gpustack_delivery.kube.objects import list_all
 from gpustack_delivery.net.rate_limits import RateLimits, leaving_a_reserve
+from gpustack_delivery.worker.access.connection_checks import PROOF_DELAY_SECONDS
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import secret_data
 from tests.unit.worker.controllers.artifact_harness import DAY, HEALTHY, ArtifactHarness
@@ -157,6 +158,8 @@ def resolved_without_proof(count: int) -> tuple[EmulatedKube, FakeHub]:
 def test_an_upgrade_asks_for_the_weights_once_and_not_all_at_once() -> None:
     kube, hub = resolved_without_proof(60)
     with ArtifactHarness(kube, hub) as harness:
+        assert probes(hub) == 0
+        harness.advance(PROOF_DELAY_SECONDS)
         assert probes(hub) < 10
         harness.advance(60)
         assert probes(hub) == 60
@@ -170,7 +173,7 @@ def test_an_upgrade_revokes_for_refused_weights_but_not_for_an_outage() -> None:
     kube, hub = resolved_without_proof(1)
     hub.down()
     with ArtifactHarness(kube, hub) as harness:
-        harness.advance(60)
+        harness.advance(PROOF_DELAY_SECONDS + 60)
         assert degraded_reasons(kube).keys() == {"Healthy"}
         hub.error, hub.probe_error = None, MISSING
         for resolved in ("True", "False"):
@@ -203,6 +206,7 @@ def test_withheld_weights_revoke_only_what_was_never_proved(
     page.withheld = True
     hub.probe_error = None if proved else page
     with ArtifactHarness(kube, hub) as harness:
+        harness.advance(PROOF_DELAY_SECONDS + 1)
         assert summary_of(kube).startswith("True")
         hub.probe_error = page
         for seconds in (60, DAY, 60):
