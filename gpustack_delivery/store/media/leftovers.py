@@ -19,7 +19,7 @@ from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.errors import ConfigurationError
-from gpustack_delivery.host.paths import exists, glob, is_dir
+from gpustack_delivery.host.paths import exists, glob, is_dir, is_symlink
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.store.files import missing_folders
 from gpustack_delivery.store.media.pull_records import Pulled, read_pulls, record_of, save_pull
@@ -114,7 +114,8 @@ class Leftovers:
     def _is_leftover(self, entry: ManifestEntry) -> bool:
         path = entry.path
         # What is behind a link is outside the folder, and others may use it.
-        linked = any((self.folder / above).is_symlink() for above in Path(path).parents[:-1])
+        parents = (self.folder / above for above in Path(path).parents[:-1])
+        linked = any(is_symlink(parent, if_unknown=True) for parent in parents)
         if path in self.manifest.by_path or linked:
             return False
         if self.has(entry):
