@@ -24,8 +24,12 @@ OWN: Final = {
     "worker": {"env": [{"name": "GPUSTACK_MODEL_ARTIFACT_HTTPS_PROXY", "value": "http://proxy"}]},
     "modelManager": {"extraArgs": ["--log-level=debug"]},
 }
-# The manual shows a user's whole list of rules.
-REPLACED_ON_PURPOSE: Final = {"networkPolicy.workerIngress", "networkPolicy.egress"}
+# The manual shows a user's whole list of rules or of scrapers.
+REPLACED_ON_PURPOSE: Final = {
+    "modelManager.networkPolicy.scrapers",
+    "networkPolicy.workerIngress",
+    "networkPolicy.egress",
+}
 PAGES: Final = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")))
 
 
