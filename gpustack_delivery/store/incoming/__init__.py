@@ -1,1 +1,1 @@
-"""The parts of an ingest that handle arriving files: buffers, file names, writing and hashing."""
+"""The parts of an ingest: buffers, file names, writing and hashing, and background tasks."""

@@ -475,15 +475,15 @@ def test_an_interrupted_start_does_not_wait_for_local_hashes(
     folder.state.path.mkdir(parents=True)
     folder.state.new_try(folder.entries["w/large"]).write_bytes(LARGE)
     ingest = folder.open()
-    wait = ingest._wait_for_tasks
+    wait = ingest._tasks.join
     saw_cancellation = threading.Event()
 
     def interrupt() -> None:
-        patched.setattr(ingest, "_wait_for_tasks", wait)
+        patched.setattr(ingest._tasks, "join", wait)
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):  # noqa: PT012
-        patched.setattr(ingest, "_wait_for_tasks", interrupt)
+        patched.setattr(ingest._tasks, "join", interrupt)
 
         def hash_until_cancelled(_path, _entry, _hashing, cancelled, *_, **__):
             eventually(cancelled)
