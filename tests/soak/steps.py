@@ -42,6 +42,7 @@ _KINDS: Final = (
     (re.compile(r"partial/[0-9a-f]{64}/[0-9]+"), "partial/H/N"),
     (re.compile(r"partial/[0-9a-f]{64}"), "partial/H"),
     (re.compile(r"[0-9a-f]{64}(?:\.[0-9a-f]{16})?\.(json|tmp|part|verified|reused)"), r"X.\1"),
+    (re.compile(r"ledger/refs/.*\.json"), "ledger/refs/X.json"),
     (re.compile(r"/tree/.*"), "/tree/*"),
     (re.compile(r"^pods/.*"), "target"),
 )

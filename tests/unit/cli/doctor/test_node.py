@@ -1,5 +1,6 @@
 """The node checks of `gpustack-delivery doctor`."""
 
+import json
 import os
 from collections.abc import Iterator
 from functools import partial
@@ -15,10 +16,11 @@ from gpustack_delivery.api_types.node_store import NodeModelStore
 from gpustack_delivery.cli import doctor
 from gpustack_delivery.cli.doctor import disk
 from gpustack_delivery.cli.doctor.finding import ProblemError, check
-from gpustack_delivery.cli.doctor.node import _watermarks
+from gpustack_delivery.cli.doctor.node import _mounts, _watermarks
 from gpustack_delivery.decisions.settings import OCI_REGISTRIES, S3_ENDPOINTS
 from gpustack_delivery.host.linux import KernelDisk, KernelMounts
-from gpustack_delivery.ports import FilesystemUsage
+from gpustack_delivery.ports import FilesystemUsage, Mount
+from gpustack_delivery.store.ledger.references import Reference
 from tests.unit.cli.doctor.test_cluster import arguments, run_doctor
 from tests.unit.fakes import refusing_address
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
@@ -278,6 +280,21 @@ def test_each_s3_endpoint_and_registry_is_checked_for_any_response(
     name("", "")
     assert findings["s3"].startswith(f"http://{address} does not answer without a proxy")
     assert findings["oci"] == ""
+
+
+def test_a_mount_of_a_removed_tree_names_its_pod_or_else_its_target(tmp_path, monkeypatch) -> None:
+    tree = f"/published/{'a' * 64}/tree//deleted"
+    table = [
+        Mount(target=Path("/kubelet", name), root=tree, device="8:1", read_only=True)
+        for name in ("known", "unknown")
+    ]
+    monkeypatch.setattr(KernelMounts, "table", lambda _self: table)
+    reference = Reference("/kubelet/known", f"sha256:{'a' * 64}", "csi-1", "team-a", "serving")
+    (tmp_path / "ledger/refs").mkdir(parents=True)
+    (tmp_path / "ledger/refs/csi-1.json").write_text(json.dumps(reference.to_wire()))
+    with pytest.raises(ProblemError, match="team-a/serving") as raised:
+        _mounts(Path("/kubelet"), tmp_path)
+    assert "/kubelet/unknown" in str(raised.value)
 
 
 def test_a_slow_disk_is_reported_with_its_rate_after_one_write(tmp_path, monkeypatch) -> None:

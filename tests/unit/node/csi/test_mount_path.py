@@ -1,10 +1,13 @@
 """A volume's life in the plugin: mount call, download, mount, unmount, and restarts in between."""
 
+import hashlib
+import json
 from dataclasses import replace
 
 import pytest
 
 from gpustack_delivery.errors import UnreachableError
+from gpustack_delivery.store.files import record_name
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import FILES, NodeHarness
 
@@ -57,6 +60,36 @@ def test_references_survive_a_restart_and_follow_the_mounts(node: NodeHarness) -
     assert node.plugin._cache.references.digests() == {digest}, "the adopted mount is in use"
     assert node.unpublish("u3") == ("OK", "")
     eventually(lambda: node.model(digest) and not node.model(digest).get("referenced"))
+
+
+def recorded_names(node: NodeHarness) -> dict[str, str]:
+    """Return the volume ID in each record, by the record's name."""
+    return {path.name: json.loads(path.read_text())["volumeID"] for path in node.reference_files()}
+
+
+def test_a_record_has_the_name_by_which_the_operator_removes_it(node: NodeHarness) -> None:
+    """So has one that 0.6.0 named after its target, and it keeps its Pod."""
+    digest = node.start_with_mount()
+    assert recorded_names(node) == {"csi-u1.json": "csi-u1"}
+    node.stop()
+    (record,) = node.reference_files()
+    content = record.read_text()
+    record.rename(record.with_name(record_name(str(node.target("u1")))))
+    node.start()
+    node.mount(digest, "u2")
+    assert recorded_names(node) == {"csi-u1.json": "csi-u1", "csi-u2.json": "csi-u2"}
+    assert record.read_text() == content
+    assert node.unpublish("u1", volume_id="another") == ("OK", "")
+    assert recorded_names(node) == {"csi-u2.json": "csi-u2"}
+
+
+@pytest.mark.parametrize("volume_id", ["../digests/x", "x" * 300, "x\n"])
+def test_a_volume_id_that_is_no_file_name_is_derived(node: NodeHarness, volume_id: str) -> None:
+    digest = node.start_with_mount()
+    node.mounts.unmount(node.target("u1"))
+    assert node.publish(digest, volume_id=volume_id) == ("OK", "")
+    derived = "csi-" + hashlib.sha256(f"u1{node.target('u1').parent.name}".encode()).hexdigest()
+    assert recorded_names(node) == {f"{derived}.json": derived}
 
 
 @pytest.mark.parametrize("change", [{"read_only": False}, {"device": "9:9"}, {"root": "/other"}])
