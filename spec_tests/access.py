@@ -133,6 +133,10 @@ class Admission:
     message: str = ""
 
 
+PUBLIC_REFUSALS: Final = frozenset({400, 403, 409, 422})
+"""The statuses with which the public API may refuse an edit, because the contract names none."""
+
+
 @contextmanager
 def may_be_refused(what: str = "the write") -> Iterator[Admission]:
     """Catch a refusal of the write in the block, and record it in the result.

@@ -149,14 +149,20 @@ def test_a_success_resets_the_backoff(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-26")
 @pytest.mark.parametrize(
-    "reason", ["SourceUnavailable", "IntegrityMismatch", "InsufficientCapacity"]
+    ("reason", "also"),
+    [
+        pytest.param("SourceUnavailable", (), id="SourceUnavailable"),
+        pytest.param("IntegrityMismatch", (), id="IntegrityMismatch"),
+        pytest.param("InsufficientCapacity", ("RESOURCE_EXHAUSTED",), id="InsufficientCapacity"),
+        pytest.param("InsufficientCapacity", (), id="addition", marks=ADDITION),
+    ],
 )
 def test_a_mount_in_backoff_fails_without_a_hub_request(
-    worlds: Worlds, target: Any, reason: str
+    worlds: Worlds, target: Any, reason: str, also: tuple[str, ...]
 ) -> None:
     """After a failure the Pod is replaced, a watermark changes, and another namespace asks for the
     digest. Until retryTime every mount gets Unavailable, causes no hub request and leaves retryTime
-    as it is. The next mount starts an attempt.
+    as it is. The next mount starts an attempt. Without room, the contract allows ResourceExhausted.
     """
     disk_bytes = DISK if reason == "InsufficientCapacity" else 0
     world = worlds(disk_bytes=disk_bytes)
@@ -173,13 +179,13 @@ def test_a_mount_in_backoff_fails_without_a_hub_request(
     entry = expect_failure(world, artifact, reason, "a download with a faulty hub or a full disk")
     world.advance(1)
     before = len(world.hub_requests())
-    expect_answer(ask(world, artifact), "UNAVAILABLE", f"a mount just after {reason}")
+    expect_answer(ask(world, artifact), "UNAVAILABLE", f"a mount just after {reason}", also=also)
     unmount(world, artifact)
     world.reconfigure(lambda spec: spec["watermarks"].update(lowPercent=60))
     world.advance(max(retry_at(entry) - world.now() - 15, 0))
     for each in (artifact, theirs):
         what = f"the mount of a new Pod in {each.namespace}, 15 s before retryTime"
-        expect_answer(ask(world, each, "new"), "UNAVAILABLE", what)
+        expect_answer(ask(world, each, "new"), "UNAVAILABLE", what, also=also)
     world.advance(1)
     assert requests_since(world, before) == [], "hub requests during the backoff"
     retry_time = world.node.entry(artifact.digest)["retryTime"]

@@ -8,6 +8,7 @@ from typing import Any, Final
 import pytest
 
 from spec_tests import contract
+from spec_tests.access import PUBLIC_REFUSALS
 from spec_tests.conditions import served
 from spec_tests.judging import ADDITION, WITH_ADDITION
 from spec_tests.scenario import World, Worlds
@@ -17,7 +18,6 @@ pytestmark = pytest.mark.worker
 
 SETTINGS: Final = f"/apis/gpustack.ai/v1/namespaces/{contract.OPERATOR_NAMESPACE}/settings"
 MERGE: Final = "application/merge-patch+json"
-REFUSED: Final = (400, 403, 422)
 DEFAULTS: Final = {
     "model-artifact-modelscope-endpoint": "https://www.modelscope.cn",
     "model-artifact-https-proxy": "",
@@ -55,7 +55,7 @@ def accepted(world: World, name: str, value: str | None) -> None:
 def refused(world: World, name: str, value: str, when: str = "as invalid") -> str:
     """Patch a Setting's value, expect a refusal, and return its message."""
     code, answer = patch(world, name, value)
-    assert code in REFUSED, f"{name}={value!r} must be refused {when}, but got HTTP {code}"
+    assert code in PUBLIC_REFUSALS, f"{name}={value!r} must be refused {when}, but got HTTP {code}"
     return str(answer.get("message", ""))
 
 
@@ -126,7 +126,7 @@ def test_a_bad_value_is_refused(world: World) -> None:
             assert stored != bad, f"the stored value of {name} after a refused edit"
     path = f"{SETTINGS}/model-store-download-concurrency"
     code, _ = world.admin.put(path, {**world.admin.read(path), "spec": {"value": "65"}})
-    assert code in {*REFUSED, 409}, (
+    assert code in PUBLIC_REFUSALS, (
         f"a PUT of a concurrency of 65 must be refused, but got HTTP {code}"
     )
 
@@ -135,11 +135,13 @@ def test_a_bad_value_is_refused(world: World) -> None:
 @ADDITION
 def test_a_bad_value_is_refused_and_the_check_named(world: World) -> None:
     """Settings are patched with invalid values. Each refusal must name the check that failed, and
-    status.value must stay as it was.
+    status.value must stay as it was. None may be a conflict, which clients try again.
     """
     for name, bad, check in BAD_VALUES:
         before = value_of(world, name)
-        message = refused(world, name, bad).replace(name, "")
+        code, answer = patch(world, name, bad)
+        assert code in PUBLIC_REFUSALS - {409}, f"the HTTP status for {name}={bad!r}"
+        message = str(answer.get("message", "")).replace(name, "")
         assert re.search(check, message, re.I), (
             f"the refusal of {name}={bad!r} must mention {check}, but is {message!r}"
         )

@@ -100,6 +100,8 @@
     commit becomes the manifest; nothing follows the branch afterwards. Success is Resolved=True Resolved and
     Degraded=False Healthy. Every request for it, also of a later check, uses the proxy, no-proxy list and CA bundle
     of the Settings.
+  adds: >-
+    A relative link to the next page is followed.
 
 - id: AR-HF-02
   doc: artifact#resolution-and-revalidation

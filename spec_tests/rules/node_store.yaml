@@ -644,7 +644,10 @@
   seen: [csi, hub]
   clock: true
   text: >-
-    Until retryTime a mount of the digest answers Unavailable at once and downloads nothing.
+    Until retryTime a mount of the digest answers Unavailable at once and downloads nothing. After
+    InsufficientCapacity it may answer ResourceExhausted instead.
+  adds: >-
+    The answer is Unavailable after every reason.
 
 - id: NS-DL-27
   doc: node-store#download-and-verification

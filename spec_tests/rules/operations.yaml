@@ -38,8 +38,8 @@
     watermarks; the concurrency is 1 to 64; the bandwidth is a quantity that is not negative; peer sync is a
     boolean.
   adds: >-
-    The name of the CA bundle is checked too, and a refusal names the check. status.value shows the value or its
-    documented default, which null restores.
+    The name of the CA bundle is checked too, and a refusal names the check and is no conflict. status.value shows
+    the value or its documented default, which null restores.
 
 - id: OP-SET-02
   doc: operations#where-the-configuration-comes-from

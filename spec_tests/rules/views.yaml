@@ -41,6 +41,7 @@
     status there and updating it preserves the stored status.
   adds: >-
     A request for metadata alone is answered as for any Kubernetes resource. Each item of a list has its apiVersion.
+    Discovery has the short names, and no deletecollection for modelartifacts and nodemodelstores.
 
 - id: VW-RES-02
   doc: views#table-columns
