@@ -19,7 +19,6 @@ from io import TextIOWrapper
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from emulator.access.features import Features
 from emulator.chart import ChartError, given, render, with_any_image
 from emulator.clock import ManualClock
 from emulator.clock_service import ClockService
@@ -27,6 +26,7 @@ from emulator.cluster import Cluster
 from emulator.control import CommandError, Endpoint, run
 from emulator.control.actions import address
 from emulator.errors import ApiError
+from emulator.features import Features
 from emulator.gpu import GPU_LABELS, GPU_RESOURCES
 from emulator.hubs.errors import HubError
 from emulator.hubs.huggingface import HuggingFaceHub

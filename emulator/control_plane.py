@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from typing import Self
 
 from emulator.access.accounts import PREFIX
-from emulator.access.features import full_version
 from emulator.access.security import Security
 from emulator.admission import AdmissionChain, NodeRestriction, Policies, Webhooks
 from emulator.aggregation import Aggregation
@@ -20,6 +19,7 @@ from emulator.discovery.handler import Discovery
 from emulator.errors import ApiError, failure
 from emulator.fake_nodes import FakeNodes
 from emulator.faults.requests import RequestFaults
+from emulator.features import full_version
 from emulator.http_server import Request, Response, Server
 from emulator.node import Node
 from emulator.node_lifecycle import NodeLifecycle
@@ -57,7 +57,6 @@ class ControlPlane:
             NodeRestriction(state.store), Policies(state), self.webhooks
         )
         self.security = Security(state, kubernetes)
-        state.bookmarks_before_first_write = self.security.features.bookmarks_before_first_write
         self.api = Api(state, root_ca=self.authority.certificate_pem)
         self.fake_nodes = FakeNodes(self.api, clock, full_version(kubernetes))
         self.security.install(self.api)

@@ -52,6 +52,10 @@ _CLASSES: Final = {
 }
 
 
+class UnreadablePatternError(re.PatternError):
+    """A pattern that does not compile here, although Go may accept it."""
+
+
 @functools.lru_cache(maxsize=512)
 def compile_go(pattern: str) -> re.Pattern[str]:
     """Compile a Go regular expression. Raises re.error, which says if Go might accept it."""
@@ -62,7 +66,7 @@ def compile_go(pattern: str) -> re.Pattern[str]:
         certain = _MISTAKES.match(str(error)) and r"\Q" not in pattern
         if certain:
             raise re.error(error.msg) from None
-        raise re.error(f"{error.msg}; {MISTAKE_OR_GAP}") from None
+        raise UnreadablePatternError(f"{error.msg}; {MISTAKE_OR_GAP}") from None
 
 
 def _translated(pattern: str) -> str:

@@ -17,6 +17,7 @@ from emulator.contracts import (
     Virtual,
 )
 from emulator.errors import access_denied, not_found, version_ahead
+from emulator.features import RECORDED
 from emulator.kinds.catalogue import SHARED
 from emulator.kinds.kind import Kind
 from emulator.kinds.registry import KindRegistry
@@ -47,7 +48,7 @@ class State:
         self.registry = KindRegistry()
         self.virtuals: dict[tuple[str, str, str], Virtual] = {}
         self.listeners: list[Callable[[Access], None]] = []
-        self.bookmarks_before_first_write = True
+        self.features = RECORDED
         self.heartbeat_seconds = HEARTBEAT_SECONDS
         self.closed = False
         for kind in self.registry.kinds():

@@ -178,7 +178,7 @@ class ServerWatch:
 
     def _sends_bookmarks(self) -> bool:
         """Return whether bookmarks are sent; up to 1.32 only after the resource's first write."""
-        if self._state.bookmarks_before_first_write:
+        if self._state.features.bookmarks_before_first_write:
             return True
         return self._collection is not None and self._collection.written
 

@@ -9,9 +9,9 @@ import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from emulator.access.features import Features
 from emulator.access.tokens import Signer, TokenError
 from emulator.contracts import Caller, Json
+from emulator.features import Features
 from emulator.state import State
 
 PREFIX = "system:serviceaccount:"

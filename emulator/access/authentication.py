@@ -19,10 +19,10 @@ from emulator.access.accounts import (
     VerifiedToken,
     account_groups,
 )
-from emulator.access.features import Features
 from emulator.access.tokens import TokenError
 from emulator.contracts import Access, Authorizer, Caller
 from emulator.errors import ApiError, access_denied, bad_request, internal, unauthorized
+from emulator.features import Features
 from emulator.http_server import Headers, Request
 from emulator.routes import parse
 

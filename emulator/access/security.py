@@ -10,7 +10,6 @@ from emulator.access.accounts import (
     TokenRequest,
 )
 from emulator.access.authentication import Credentials, RequestAuthenticator
-from emulator.access.features import Features
 from emulator.access.node import NodeAuthorizer
 from emulator.access.rbac import Rbac
 from emulator.access.responses import FieldTracker
@@ -24,6 +23,7 @@ from emulator.contracts import (
     Json,
     Target,
 )
+from emulator.features import Features
 from emulator.state import State
 
 ISSUER = "https://kubernetes.default.svc.cluster.local"
@@ -34,7 +34,7 @@ class Security:
 
     def __init__(self, state: State, kubernetes: str) -> None:
         """Install the authorizer in `state`; call this before the `Api` is constructed."""
-        self.features = Features.of(kubernetes)
+        self.features = state.features = Features.of(kubernetes)
         self.signer = Signer(ISSUER)
         self.audiences = (ISSUER,)
         self.accounts = ServiceAccounts(self.signer, state, self.features)

@@ -4,7 +4,6 @@ import copy
 from typing import Any
 
 from emulator.access.accounts import BoundObject, ServiceAccounts, TokenRequest
-from emulator.access.features import Features
 from emulator.access.responses import FieldTracker, omit_empty
 from emulator.contracts import (
     Admission,
@@ -17,6 +16,7 @@ from emulator.contracts import (
     WriteOptions,
 )
 from emulator.errors import bad_request, conflict, invalid, invalid_value, not_found
+from emulator.features import Features
 from emulator.objects import ObjectStore
 from emulator.timestamps import time
 

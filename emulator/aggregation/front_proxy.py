@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterator
 from urllib.parse import quote
 
-from emulator.access.features import Features
 from emulator.certificates import Authority
 from emulator.contracts import Caller, Json
+from emulator.features import Features
 
 CLIENT_NAME = "front-proxy-client"
 CONFIGURATION = "extension-apiserver-authentication"

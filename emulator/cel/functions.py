@@ -2,10 +2,13 @@
 
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 from emulator.errors import MISTAKE_OR_GAP
 from emulator.go_regexp import compile_go
+from emulator.timestamps import duration_of, go_duration_of
 
 Scope = Mapping[str, Any]
 Eval = Callable[[Scope], Any]
@@ -13,6 +16,54 @@ Eval = Callable[[Scope], Any]
 
 class EvaluationError(Exception):
     """A runtime error, such as a missing key or overload."""
+
+
+@dataclass(frozen=True, slots=True)
+class Maybe:
+    """CEL's optional, which holds one value or none."""
+
+    held: tuple[Any, ...]
+
+    def value(self) -> Any:
+        """Return the value. Raises EvaluationError if there is none."""
+        if not self.held:
+            raise EvaluationError("optional.none() dereference")
+        return self.held[0]
+
+
+def optional_of(container: Any, key: Any) -> Maybe:
+    """Return a field or an item as an optional. The container may be an optional itself."""
+    if isinstance(container, Maybe):
+        return optional_of(container.value(), key) if container.held else container
+    keys = range(len(container)) if isinstance(container, list) else container
+    present = isinstance(container, list | dict) and key in keys and container[key] is not None
+    return Maybe((container[key],) if present else ())
+
+
+def _timestamp(text: str) -> datetime:
+    parsed = datetime.fromisoformat(text.upper())
+    return parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)
+
+
+_TYPED_FORMATS: Mapping[str, Callable[[str], Any]] = {
+    "date": _timestamp,
+    "date-time": _timestamp,
+    "duration": duration_of,
+}
+
+
+def typed(evaluate: Eval, format_: str) -> Eval:
+    """Return `evaluate` with its string read as the time or duration that a format makes it."""
+    parse = _TYPED_FORMATS.get(format_)
+    if parse is None:
+        return evaluate
+
+    def read(value: Any) -> Any:
+        if isinstance(value, Maybe):
+            return Maybe(tuple(map(read, value.held)))
+        return parse(value) if isinstance(value, str) else value
+
+    return call(format_, read, [evaluate])
 
 
 def as_bool(value: Any) -> bool:
@@ -24,6 +75,8 @@ def as_bool(value: Any) -> bool:
 
 def field_of(value: Any, name: str) -> Any:
     """Return a field of a map. Raises EvaluationError if it is missing."""
+    if isinstance(value, Maybe):
+        return optional_of(value, name)
     if isinstance(value, dict) and name in value:
         return value[name]
     raise EvaluationError(f"no such key: {name}")
@@ -35,6 +88,8 @@ def indexed(operand: Eval, index: Eval) -> Eval:
     def evaluate(scope: Scope) -> Any:
         value = operand(scope)
         key = index(scope)
+        if isinstance(value, Maybe):
+            return optional_of(value, key)
         try:
             if isinstance(value, list) and isinstance(key, int) and key < 0:
                 raise EvaluationError(f"index out of bounds: {key}")
@@ -172,12 +227,17 @@ METHODS: Mapping[str, Callable[..., Any]] = {
     "replace": lambda text, old, new: text.replace(old, new),
     "substring": lambda text, low, high=None: text[low:high],
     "indexOf": lambda text, part: text.find(part),
+    "hasValue": lambda maybe: bool(maybe.held),
+    "value": lambda maybe: maybe.value(),
+    "orValue": lambda maybe, other: (*maybe.held, other)[0],
 }
 
 
 def _string(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
+    if not isinstance(value, str | int | float):
+        raise TypeError
     return str(value)
 
 
@@ -186,5 +246,7 @@ FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "string": _string,
     "int": int,
     "double": float,
+    "duration": go_duration_of,
+    "timestamp": _timestamp,
     "matches": lambda text, pattern: compile_go(pattern).search(text) is not None,
 }

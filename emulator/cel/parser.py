@@ -1,8 +1,8 @@
 """Compiles a subset of CEL to Python closures.
 
 Literals, all operators, field and index access, `has`, the comprehension macros and the common
-functions over strings, lists and maps. An expression that uses more is refused when it is
-compiled, so a rule is never silently skipped. Field names are checked against the schema as far
+functions over strings, lists, maps, optionals and times. An expression that uses more does not
+compile, so a rule is never silently skipped. Field names are checked against the schema as far
 as it is known, as the real server does. An error says if the expression may be valid CEL.
 """
 
@@ -22,6 +22,8 @@ from emulator.cel.functions import (
     combine,
     field_of,
     indexed,
+    optional_of,
+    typed,
 )
 from emulator.contracts import Json
 from emulator.errors import MISTAKE_OR_GAP
@@ -36,7 +38,7 @@ _UNESCAPED = {"__dot__": ".", "__dash__": "-", "__slash__": "/", "__underscores_
 _ESCAPED_KEYWORD = re.compile(r"^__([a-z]+)__$")
 _OTHER_SYNTAX = re.compile(
     r"""
-    [.\[{,] \s* \?                                # optional fields and elements
+    [\[{,] \s* \?                                 # optional elements of literals
     | // | ` | '{3} | "{3} | \b[bBrR]{1,2}['"]    # comments, quoted fields, other strings
     | \d[eE] | (?:^|[^\w\s)\]}'"]|\bin) \s* \.    # 1e3, .5 and .name
     | \w \s* \{ | [\[{] \s* ,                     # messages, and a comma without an element
@@ -65,6 +67,10 @@ _LEVELS = (("||",), ("&&",), ("==", "!=", "<", "<=", ">", ">=", "in"), ("+", "-"
 
 class CompileError(ValueError):
     """A compile error, worded like the real server's."""
+
+
+class UnreadableError(CompileError):
+    """An expression that does not compile here, although a real server may accept it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +103,12 @@ def _constant(value: Any) -> CompiledNode:
     return CompiledNode(lambda _: value)
 
 
+def _of_schema(
+    evaluate: Eval, schema: Json | None, path: tuple[CompiledNode, str] | None = None
+) -> CompiledNode:
+    return CompiledNode(typed(evaluate, (schema or {}).get("format", "")), schema, path)
+
+
 class _CelParser:
     """A recursive descent parser with one token of lookahead."""
 
@@ -110,13 +122,13 @@ class _CelParser:
 
     def fail(self, message: str, at: int | None = None, *, certain: bool = True) -> NoReturn:
         """Raise a CompileError at a column. `certain` means that a real server fails too."""
+        error = CompileError
         if not certain or _OTHER_SYNTAX.search(self.source):
+            error = UnreadableError
             message = f"{message}; {MISTAKE_OR_GAP}"
         column = self.start if at is None else at
         dots = "." * column
-        raise CompileError(
-            f"ERROR: <input>:1:{column + 1}: {message}\n | {self.source}\n | {dots}^"
-        )
+        raise error(f"ERROR: <input>:1:{column + 1}: {message}\n | {self.source}\n | {dots}^")
 
     def advance(self) -> None:
         rest = self.source[self.position :]
@@ -196,6 +208,7 @@ class _CelParser:
         while True:
             at = self.start
             if self.take("."):
+                optional = self.take("?")
                 name = self.text
                 if self.kind != "name":
                     self.fail(f"Syntax error: mismatched input '{name}'")
@@ -203,18 +216,22 @@ class _CelParser:
                 if self.take("("):
                     node = self.method(node, name)
                 else:
-                    node = self.select(node, name, at)
+                    node = self.select(node, name, at, optional=optional)
             elif self.take("["):
-                index = self.ternary()
+                optional = self.take("?")
+                index = self.ternary().eval
                 self.expect("]")
                 container = node.schema or {}
                 items = container.get("items") or container.get("additionalProperties")
                 schema = items if isinstance(items, dict) else None
-                node = CompiledNode(indexed(node.eval, index.eval), schema)
+                if optional:
+                    node = _of_schema(call("[?]", optional_of, [node.eval, index]), schema)
+                else:
+                    node = _of_schema(indexed(node.eval, index), schema)
             else:
                 return node
 
-    def select(self, operand: CompiledNode, name: str, at: int) -> CompiledNode:
+    def select(self, operand: CompiledNode, name: str, at: int, *, optional: bool) -> CompiledNode:
         """Compile `operand.name`, and check the name against the schema."""
         field = re.sub(r"__(dot|dash|slash|underscores)__", lambda one: _UNESCAPED[one[0]], name)
         if field == name:
@@ -232,7 +249,8 @@ class _CelParser:
             elif below is None and not open_:
                 self.fail(f"undefined field '{field}'", at)
         evaluate = operand.eval
-        return CompiledNode(lambda scope: field_of(evaluate(scope), field), below, (operand, field))
+        read = optional_of if optional else field_of
+        return _of_schema(lambda scope: read(evaluate(scope), field), below, (operand, field))
 
     def arguments(self) -> list[CompiledNode]:
         """Parse the rest of an argument list."""
@@ -313,7 +331,7 @@ class _CelParser:
             certain = not _OTHER_NAMES.fullmatch(name)
             self.fail(f"undeclared reference to '{name}' (in container '')", at, certain=certain)
         self.used.add(name)
-        return CompiledNode(lambda scope: scope[name], self.schemas[name])
+        return _of_schema(lambda scope: scope[name], self.schemas[name])
 
     def has(self) -> CompiledNode:
         """Parse `has(operand.field)`."""
@@ -325,8 +343,7 @@ class _CelParser:
         evaluate = operand.eval
 
         def present(scope: Scope) -> bool:
-            value = evaluate(scope)
-            return isinstance(value, dict) and value.get(field) is not None
+            return bool(optional_of(evaluate(scope), field).held)
 
         return CompiledNode(present)
 

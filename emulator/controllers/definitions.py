@@ -78,9 +78,17 @@ class DefinitionController:
         if terminating and self._state.store.collection(key) is None:
             return
         served = [version for version in spec["versions"] if version.get("served")]
-        kinds = [Custom(definition, version, terminating=terminating) for version in served]
+        unconverted = []
+        if spec.get("conversion", {}).get("strategy") == "Webhook":
+            # Only the storage version is served without a call to the webhook.
+            unconverted = [version["name"] for version in served if not version.get("storage")]
+            served = [version for version in served if version.get("storage")]
+        kinds = [
+            Custom(definition, version, self._state.features, terminating=terminating)
+            for version in served
+        ]
         self._state.store.open(key)
-        self._state.registry.replace(*key, kinds)
+        self._state.registry.replace(*key, kinds, unconverted)
         for version, kind in zip(served, kinds, strict=True):
             if version.get("storage"):
                 # A real server prunes and defaults on read, so stored objects change too.

@@ -8,7 +8,6 @@ from urllib.parse import parse_qs
 
 import msgspec
 
-from emulator.access.features import Features, full_version
 from emulator.access.tokens import Signer
 from emulator.aggregation import Aggregation
 from emulator.api import Api
@@ -16,6 +15,7 @@ from emulator.contracts import Json
 from emulator.discovery.lists import resource_list
 from emulator.discovery.merging import Group, Version, merged
 from emulator.errors import ApiError, failure
+from emulator.features import Features, full_version
 from emulator.http_server import Request, Response
 from emulator.openapi.documents import Documents
 

@@ -14,11 +14,13 @@ from emulator.errors import (
     forbidden,
     invalid,
     invalid_value,
+    not_emulated,
     shown,
 )
+from emulator.features import Features
 from emulator.kinds import metadata, structural, typed, validation
 from emulator.kinds.columns import AGE, NAME, age
-from emulator.kinds.jsonpath import JsonPath
+from emulator.kinds.jsonpath import JsonPath, UnsupportedPathError
 from emulator.kinds.kind import AdmissionContext, Kind, PrinterColumn
 from emulator.kinds.rules import CelRules
 
@@ -38,7 +40,9 @@ class Custom(Kind):
 
     counts_generation = True
 
-    def __init__(self, definition: Json, version: Json, *, terminating: bool = False) -> None:
+    def __init__(
+        self, definition: Json, version: Json, features: Features, *, terminating: bool = False
+    ) -> None:
         spec = definition["spec"]
         names = spec["names"]
         subresources = version.get("subresources", {})
@@ -57,6 +61,7 @@ class Custom(Kind):
                 custom=True,
             )
         )
+        self._features = features
         self._terminating = terminating
         self._schema: Json = version["schema"]["openAPIV3Schema"]
         self.storage_api_version = next(
@@ -166,18 +171,29 @@ class Custom(Kind):
                 *found,
                 Cause("<nil>", "FieldValueInvalid", f"Invalid value: null: {INCOMPLETE}"),
             ]
-        return [*found, *self._rules.broken(object_, old)]
+        return [*found, *self._rules.broken(object_, old, ratchets=self._ratchets(subresource))]
+
+    def _ratchets(self, subresource: str) -> bool:
+        features = self._features
+        return features.ratchets_status if subresource == "status" else features.ratchets
 
     def validate_fields(self, object_: Json, old: Json | None, subresource: str) -> Iterator[Cause]:
-        if subresource == "status":
-            declared = self._schema.get("properties", {}).get("status")
-            if declared is not None and "status" in object_:
-                yield from validation.validate(declared, object_["status"], "status")
-            return
-        yield from validation.validate(self._schema, object_)
-        path = self.scale_paths.get("specReplicasPath")
-        if path:
-            yield from _scale_errors(object_, path)
+        schema = self._schema
+        kept = old if old is not None and self._ratchets(subresource) else {}
+        if subresource != "status":
+            yield from validation.validate(schema, object_, self._features, old=kept)
+            if "specReplicasPath" in self.scale_paths:
+                yield from _scale_errors(object_, self.scale_paths["specReplicasPath"])
+            yield from validation.incomplete_resources(schema, object_)
+        elif "status" in object_ and "status" in schema.get("properties", ()):
+            declared = schema["properties"]["status"]
+            before = kept.get("status", structural.ABSENT)
+            yield from validation.validate(
+                declared, object_["status"], self._features, "status", before
+            )
+        repeated = list(validation.repeated_items(schema, object_))
+        if repeated and not any(validation.repeated_items(schema, old)):
+            yield from repeated
 
     def reread(self, object_: Json) -> Json:
         """Return a stored object as this schema shows it: pruned, and with its defaults."""
@@ -255,12 +271,11 @@ def _columns(declared: list[Json] | None) -> tuple[PrinterColumn, ...]:
 
 
 def _column(declared: Json) -> PrinterColumn:
-    path = JsonPath(declared["jsonPath"])
     format_ = _CELLS.get(declared["type"], _as_text)
     return PrinterColumn(
         name=declared["name"],
         type=declared["type"],
-        cell=_cell(path, format_),
+        cell=_cell(declared["jsonPath"], format_),
         format=declared.get("format", ""),
         description=declared.get("description")
         or f"Custom resource definition column (in JSONPath format): {declared['jsonPath']}",
@@ -268,9 +283,12 @@ def _column(declared: Json) -> PrinterColumn:
     )
 
 
-def _cell(path: JsonPath, format_: Callable[[Any, float], Any]) -> Callable[[Json, float], Any]:
+def _cell(path: str, format_: Callable[[Any, float], Any]) -> Callable[[Json, float], Any]:
     def cell(object_: Json, now: float) -> Any:
-        value = path.first(object_)
+        try:
+            value = JsonPath(path).first(object_)
+        except UnsupportedPathError:
+            raise not_emulated(f"the JSONPath {path} of a printer column") from None
         if value is None:
             return None
         return format_(value, now)

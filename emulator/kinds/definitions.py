@@ -1,15 +1,18 @@
 """Validation and status of CustomResourceDefinitions.
 
-Conversion webhooks and unsupported formats, JSONPaths and CEL rules are rejected by name.
+A CRD is refused only for what a real server refuses too. If it has a part that is not emulated,
+the request that needs that part fails instead, and names it.
 """
 
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any
 
 from emulator.contracts import Json, copied, new_condition
-from emulator.errors import Cause, invalid_value, required
-from emulator.go_regexp import compile_go
+from emulator.errors import ApiError, Cause, invalid_value, refused_field, required
+from emulator.features import RECORDED
+from emulator.go_regexp import UnreadablePatternError, compile_go
 from emulator.kinds import structural, validation
 from emulator.kinds.builtin import Builtin
 from emulator.kinds.jsonpath import JsonPath, UnsupportedPathError
@@ -19,6 +22,14 @@ CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 _APPROVAL = "api-approved.kubernetes.io"
 _DELETION_PENDING = (
     "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon"
+)
+_NOT_SUPPORTED = (
+    "id",
+    "additionalItems",
+    "patternProperties",
+    "definitions",
+    "dependencies",
+    "$ref",
 )
 _PROTECTED = re.compile(r"(^|\.)(k8s\.io|kubernetes\.io)$")
 
@@ -90,8 +101,6 @@ def _errors(object_: Json) -> Iterator[Cause]:
         )
     if spec.get("scope") not in ("Namespaced", "Cluster"):
         yield required("spec.scope")
-    if spec.get("conversion", {}).get("strategy", "None") != "None":
-        yield invalid_value("spec.conversion.strategy", "Webhook", "conversion is not emulated")
     if sum(bool(one.get("storage")) for one in versions) != 1:
         yield invalid_value(
             "spec.versions",
@@ -133,15 +142,12 @@ def _version_errors(version: Json, field: str, *, single: bool) -> Iterator[Caus
     if not errors:
         yield from _default_errors(schema, root)
         yield from compile_errors(as_rules_see(schema), root)
-    paths = [
-        *(("additionalPrinterColumns", one) for one in version.get("additionalPrinterColumns", ())),
-        *(("selectableFields", one) for one in version.get("selectableFields", ())),
-    ]
-    for part, declared in paths:
+    for declared in version.get("selectableFields", ()):
+        path = declared.get("jsonPath", "")
         try:
-            JsonPath(declared.get("jsonPath", ""))
+            JsonPath(path)
         except UnsupportedPathError as error:
-            yield invalid_value(f"{field}.{part}", declared.get("jsonPath", ""), str(error))
+            yield invalid_value(f"{field}.selectableFields", path, str(error))
 
 
 def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterator[Cause]:
@@ -155,13 +161,12 @@ def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterato
         else:
             where = "for specified object fields"
         yield required(f"{field}.type", f"must not be empty {where}")
-    format_ = schema.get("format", "")
-    if format_ not in validation.FORMATS and format_ not in validation.UNCHECKED_FORMATS:
-        yield invalid_value(f"{field}.format", format_, "this format is not emulated")
+    yield from _forbidden_keywords(schema, field)
     pattern = schema.get("pattern")
     if pattern:
         try:
-            compile_go(pattern)
+            with suppress(UnreadablePatternError):
+                compile_go(pattern)
         except re.error as error:
             yield invalid_value(
                 f"{field}.pattern", pattern, f"must be a valid regular expression: {error}"
@@ -180,12 +185,27 @@ def _structural_errors(schema: Json, field: str, *, inside: str = "") -> Iterato
         yield required(f"{field}.x-kubernetes-list-map-keys", text)
 
 
+def _forbidden_keywords(schema: Json, field: str) -> Iterator[Cause]:
+    for keyword in _NOT_SUPPORTED:
+        if schema.get(keyword):
+            yield refused_field(f"{field}.{keyword}", f"{keyword} is not supported")
+    if isinstance(schema.get("items"), list):
+        yield refused_field(f"{field}.items", "items must be a schema object and not an array")
+    if schema.get("uniqueItems"):
+        text = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic"
+        yield refused_field(f"{field}.uniqueItems", text)
+    if schema.get("properties") and schema.get("additionalProperties", True) is not True:
+        text = "additionalProperties and properties are mutual exclusive"
+        yield refused_field(f"{field}.additionalProperties", text)
+
+
 def _default_errors(schema: Json, field: str) -> Iterator[Cause]:
     if "default" in schema:
         value: Any = copied(schema["default"])
         structural.default(schema, value)
-        for cause in validation.validate(schema, value):
-            yield Cause(f"{field}.default", cause.reason, cause.message)
+        with suppress(ApiError):  # The default has a pattern that is not emulated.
+            for cause in validation.validate(schema, value, RECORDED):
+                yield Cause(f"{field}.default", cause.reason, cause.message)
     for name, below in schema.get("properties", {}).items():
         yield from _default_errors(below, f"{field}.properties[{name}]")
     for part in ("items", "additionalProperties"):

@@ -1,7 +1,7 @@
 """Which resources are served right now: the built-in ones, and those of established CRDs."""
 
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from emulator.contracts import Resource
 from emulator.errors import not_emulated, not_served
@@ -20,6 +20,7 @@ class KindRegistry:
         self._lock = threading.Lock()
         builtin = builtin_kinds()
         self._kinds: dict[Served, Kind] = {_key(kind.resource): kind for kind in builtin}
+        self._unconverted: dict[tuple[str, str], Sequence[str]] = {}
         self._builtin_versions = frozenset(
             (one.resource.group, one.resource.version) for one in builtin
         )
@@ -28,9 +29,15 @@ class KindRegistry:
         with self._lock:
             return tuple(self._kinds.values())
 
-    def replace(self, group: str, plural: str, kinds: Iterable[Custom]) -> None:
-        """Replace all served versions of a CRD with `kinds`, which has one entry per version."""
+    def replace(
+        self, group: str, plural: str, kinds: Iterable[Custom], unconverted: Sequence[str] = ()
+    ) -> None:
+        """Replace all served versions of a CRD with `kinds`, which has one entry per version.
+
+        `unconverted` names the versions that would need the CRD's conversion webhook.
+        """
         with self._lock:
+            self._unconverted[group, plural] = unconverted
             stale = [key for key in self._kinds if key[0] == group and key[2] == plural]
             for key in stale:
                 del self._kinds[key]
@@ -47,6 +54,8 @@ class KindRegistry:
             if (group, version, plural) in RESOURCES:
                 qualified = f"{plural}.{group}" if group else plural
                 raise not_emulated(qualified)
+            if version in self._unconverted.get((group, plural), ()):
+                raise not_emulated(f"conversion webhooks, which {version} of {plural} needs")
             raise self.missing(group, version)
         return found
 

@@ -1,20 +1,16 @@
 """CEL validation rules of a CRD schema (x-kubernetes-validations)."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NoReturn
 
-from emulator.cel.functions import EvaluationError
-from emulator.cel.parser import CompileError, Expression, compile_expression
+from emulator.cel.functions import EvaluationError, Maybe, Scope
+from emulator.cel.parser import CompileError, Expression, UnreadableError, compile_expression
 from emulator.contracts import Json
-from emulator.errors import Cause, invalid_value
+from emulator.errors import Cause, duplicate, invalid_value, refused_field, required
+from emulator.kinds.structural import ABSENT, children, path_of, same
 
-_PREFIXES = {
-    "FieldValueInvalid": "Invalid value",
-    "FieldValueForbidden": "Forbidden",
-    "FieldValueRequired": "Required value",
-    "FieldValueDuplicate": "Duplicate value",
-}
 _STRING = {"type": "string"}
 _OF_EVERY_OBJECT: Json = {
     "apiVersion": _STRING,
@@ -30,18 +26,17 @@ class _Rule:
     message: str
     reason: str
     field_path: str
-    transition: bool
+    optional_old: bool
 
 
 @dataclass(frozen=True, slots=True)
 class _Level:
     """The CEL rules of one schema node, and its children that have rules."""
 
+    schema: Json
     rules: tuple[_Rule, ...]
     properties: dict[str, _Level]
-    items: _Level | None
-    map_keys: tuple[str, ...]
-    additional: _Level | None
+    elements: _Level | None  # of a list or a map
 
 
 class CelRules:
@@ -53,10 +48,13 @@ class CelRules:
     def __bool__(self) -> bool:
         return self._root is not None
 
-    def broken(self, object_: Json, old: Json | None) -> Iterator[Cause]:
-        """Yield a cause for every rule that an object breaks."""
+    def broken(self, object_: Json, old: Json | None, *, ratchets: bool) -> Iterator[Cause]:
+        """Yield a cause for every rule that an object breaks.
+
+        With `ratchets`, an unchanged value is held only to the rules that read `oldSelf`.
+        """
         if self._root is not None:
-            yield from _evaluate(self._root, object_, old, "")
+            yield from _evaluate(self._root, object_, old or ABSENT, "", ratchets=ratchets)
 
 
 def as_rules_see(schema: Json, *, root: bool = True) -> Json:
@@ -104,20 +102,28 @@ def compile_errors(schema: Json, field: str) -> Iterator[Cause]:
             yield from compile_errors(below, f"{field}.{part}")
 
 
+def _compiled(text: str, schema: Json) -> Expression:
+    """Compile a rule. One that only a real server may understand fails when it is evaluated."""
+    try:
+        return compile_expression(text, {"self": schema, "oldSelf": schema})
+    except UnreadableError as error:
+        message = str(error)
+
+        def fail(_: Scope) -> NoReturn:
+            raise EvaluationError(message)
+
+        return Expression(fail, frozenset(name for name in ("self", "oldSelf") if name in text))
+
+
 def _rule(declared: Json, schema: Json) -> _Rule:
-    variables = {"self": schema, "oldSelf": schema}
-    expression = compile_expression(declared["rule"], variables)
     text = declared.get("messageExpression")
-    message_expression = None
-    if text:
-        message_expression = compile_expression(text, variables)
     return _Rule(
-        expression=expression,
-        message_expression=message_expression,
-        message=declared.get("message") or f"failed rule: {declared['rule']}",
+        expression=_compiled(declared["rule"], schema),
+        message_expression=_compiled(text, schema) if text else None,
+        message=(declared.get("message") or f"failed rule: {declared['rule']}").strip(),
         reason=declared.get("reason") or "FieldValueInvalid",
         field_path=declared.get("fieldPath", ""),
-        transition="oldSelf" in expression.names and not declared.get("optionalOldSelf"),
+        optional_old=bool(declared.get("optionalOldSelf")),
     )
 
 
@@ -127,72 +133,58 @@ def _level(schema: Json) -> _Level | None:
     )
     below = {name: _level(part) for name, part in schema.get("properties", {}).items()}
     properties = {name: level for name, level in below.items() if level is not None}
-    items = schema.get("items")
-    additional = schema.get("additionalProperties")
-    item_level = None
-    if isinstance(items, dict):
-        item_level = _level(items)
-    additional_level = None
-    if isinstance(additional, dict):
-        additional_level = _level(additional)
-    if not (rules or properties or item_level or additional_level):
+    element = schema.get("items") or schema.get("additionalProperties")
+    elements = _level(element) if isinstance(element, dict) else None
+    if not (rules or properties or elements):
         return None
-    if schema.get("x-kubernetes-list-type") == "map":
-        keys = schema.get("x-kubernetes-list-map-keys", ())
-    else:
-        keys = ()
-    return _Level(rules, properties, item_level, tuple(keys), additional_level)
+    return _Level(schema, rules, properties, elements)
 
 
-def _evaluate(level: _Level, value: Any, old: Any, field: str) -> Iterator[Cause]:
+def _evaluate(
+    level: _Level, value: Any, old: Any, field: str, *, ratchets: bool, kept: bool = False
+) -> Iterator[Cause]:
+    if value is None:
+        return
+    kept = kept or (ratchets and same(value, old))
+    is_new = old is ABSENT or old is None
     for rule in level.rules:
-        if rule.transition and old is None:
+        reads_old = "oldSelf" in rule.expression.names
+        if (is_new and not rule.optional_old) if reads_old else kept:
             continue
-        cause = _verdict(rule, value, old, field)
-        if cause is not None:
-            yield cause
-    if isinstance(value, dict):
-        before = old if isinstance(old, dict) else {}
-        for name, held in value.items():
-            below = level.properties.get(name) or level.additional
-            if below is not None:
-                where = f"{field}.{name}" if field else name
-                yield from _evaluate(below, held, before.get(name), where)
-    elif isinstance(value, list) and level.items is not None:
-        for index, element in enumerate(value):
-            yield from _evaluate(
-                level.items, element, _correlated(level, element, old), f"{field}[{index}]"
-            )
+        before = Maybe(() if is_new else (old,)) if rule.optional_old else old
+        yield from _verdict(rule, level.schema, {"self": value, "oldSelf": before}, field)
+    for key, _, held, before in children(level.schema, value, old):
+        below = level.properties.get(str(key)) or level.elements
+        if below is not None:
+            path = path_of(level.schema, field, key)
+            yield from _evaluate(below, held, before, path, ratchets=ratchets, kept=kept)
 
 
-def _correlated(level: _Level, element: Any, old: Any) -> Any:
-    """Return the old list item with the same keys. Only lists of type `map` have one."""
-    if not level.map_keys or not isinstance(old, list):
-        return None
-    key = [element.get(name) for name in level.map_keys]
-    for candidate in old:
-        if [candidate.get(name) for name in level.map_keys] == key:
-            return candidate
-    return None
-
-
-def _verdict(rule: _Rule, value: Any, old: Any, field: str) -> Cause | None:
-    scope = {"self": value, "oldSelf": old}
-    if field:
-        where = f"{field}{rule.field_path}"
-    else:
-        where = rule.field_path.removeprefix(".")
+def _verdict(rule: _Rule, schema: Json, scope: Scope, field: str) -> Iterator[Cause]:
     try:
         if rule.expression.eval(scope) is True:
-            return None
+            return
     except EvaluationError as error:
-        return Cause(
-            where, "FieldValueInvalid", f"Invalid value: {error} evaluating rule: {rule.message}"
-        )
+        text = f"{error} evaluating rule: {rule.message.removeprefix('failed rule: ')}"
+        yield invalid_value(field or "<nil>", schema.get("type", ""), text)
+        return
     message = rule.message
     if rule.message_expression is not None:
-        try:
-            message = str(rule.message_expression.eval(scope))
-        except EvaluationError:
-            message = rule.message
-    return Cause(where, rule.reason, f"{_PREFIXES.get(rule.reason, 'Invalid value')}: {message}")
+        with suppress(EvaluationError):
+            message = str(rule.message_expression.eval(scope)).strip() or message
+    where = f"{field}{rule.field_path}".removeprefix(".") or "<nil>"
+    value = scope["self"]
+    is_scalar = schema.get("type") not in ("object", "array")
+    match rule.reason:
+        case "FieldValueForbidden":
+            yield refused_field(where, message)
+        case "FieldValueRequired":
+            yield required(where, message)
+        case "FieldValueDuplicate" if is_scalar:
+            yield duplicate(where, value)
+        case "FieldValueDuplicate":
+            yield Cause(where, rule.reason, "Duplicate value")
+        case _ if is_scalar:
+            yield invalid_value(where, value, message)
+        case _:
+            yield Cause(where, rule.reason, f"Invalid value: {message}")

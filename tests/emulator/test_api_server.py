@@ -120,18 +120,13 @@ def test_internal_error_is_a_500_status(
 
 
 def test_only_the_emulators_own_gaps_are_reported(api: Api, server: Server) -> None:
-    """A resource or CRD feature that is not emulated is reported, but a client's error is not."""
+    """A resource that is not emulated is reported, but a client's error is not."""
     gaps: list[str] = []
     api.gap_listeners.append(gaps.append)
-    definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-    converted = {"metadata": {"name": "a.b.io"}, "spec": {"conversion": {"strategy": "Webhook"}}}
     assert send(server, "GET", f"{MAPS}/absent")[0] == 404
     assert send(server, "POST", MAPS, {"metadata": {"name": "Upper"}})[0] == 422
     assert send(server, "GET", "/api/v1/limitranges")[0] == 501
-    assert send(server, "POST", definitions, converted)[0] == 422
-    ranges, conversion = gaps
-    assert ranges == "GET /api/v1/limitranges: the emulator does not implement limitranges"
-    assert "conversion is not emulated" in conversion
+    assert gaps == ["GET /api/v1/limitranges: the emulator does not implement limitranges"]
 
 
 def rule(text: str) -> Json:
@@ -169,8 +164,7 @@ def define(api: Api, server: Server, part: Json) -> tuple[int, list[str]]:
     "valid",
     [
         *map(pattern, (r"^\pL+$", r"\Q)\E", r"[\w-.]", "(?U)a+", "[[:^alpha:]]", "^*")),
-        rule("[self.a][?0].orValue('') != 'a'"),
-        rule("self.?a.hasValue()"),
+        rule("[?self.?a].size() == 1"),
         rule("!format.dns1123Label().validate(self.a).hasValue()"),
         rule("[1].all(i, v, i < v)"),
         rule("[1].map(v, v > 0, v) == [1]"),
@@ -185,9 +179,12 @@ def define(api: Api, server: Server, part: Json) -> tuple[int, list[str]]:
 def test_a_valid_schema_that_cannot_be_compiled_is_an_emulator_gap(
     api: Api, server: Server, valid: Json
 ) -> None:
-    """A schema that only a real server accepts gets 422, and is reported as unsupported."""
-    status, (gap,) = define(api, server, valid)
-    assert status == 422
+    """The CRD is accepted. An object that needs the part is refused, and that is reported."""
+    status, gaps = define(api, server, valid)
+    assert (status, gaps) == (201, [])
+    body = {"apiVersion": "b.io/v1", "kind": "A", "metadata": {"name": "a"}, "a": "a"}
+    assert send(server, "POST", "/apis/b.io/v1/as", body)[0] in (422, 501)
+    (gap,) = gaps
     assert "either a mistake or not emulated" in gap
 
 

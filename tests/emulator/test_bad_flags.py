@@ -28,7 +28,7 @@ NAME: Final = ("", "Big", "a b", "a/b", "x" * 300, UNUSUAL_TEXT)
 ROWS: Final[dict[tuple[str, str], tuple[str, ...]]] = {
     ("up", "--nodes"): (*NUMBER, "255"),
     ("up", "--kubernetes"): (
-        *("", "1.12", "1.28", "1.37", "2.0", "1.", "1.30.x", "1.30 ", "-1.30", "1.٣٠"),
+        *("", "1.12", "1.28", "1.39", "2.0", "1.", "1.30.x", "1.30 ", "-1.30", "1.٣٠"),
         *(HUGE, UNUSUAL_TEXT, "v1", "1.30;rm"),
     ),
     ("up", "--chart"): FOLDER,

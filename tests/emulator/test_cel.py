@@ -93,7 +93,7 @@ def test_a_runtime_error_raises_evaluation_error(text: str) -> None:
         ("self.nope == 1", "undefined field 'nope'"),
         ("other == 1", "undeclared reference to 'other'"),
         ("self.name.reverse()", "undeclared reference to 'reverse'; this is either a mistake"),
-        ("duration('1s') == 1", "undeclared reference to 'duration'; this is either a mistake"),
+        ("quantity('1') == 1", "undeclared reference to 'quantity'; this is either a mistake"),
         ("self.size ==", "Syntax error: mismatched input '<EOF>'"),
         ("self.size == 7)", "Syntax error: mismatched input ')'"),
         ("self.size # 7", "token recognition error at: '#'"),

@@ -132,7 +132,7 @@ def test_hub_serve_prints_its_url_and_serves_the_folder(model: Path) -> None:
         (["up", "--hub", "dir=name"], "write it as DIR=ORG/NAME"),
         (["up", "--hub", "{tmp}/none=org/name"], "there is no folder"),
         (["up", "--chart", "{tmp}"], "has no Chart.yaml"),
-        (["up", "--kubernetes", "one"], "choose one from 1.29 to 1.36"),
+        (["up", "--kubernetes", "one"], "choose one from 1.29 to 1.38"),
         (["up", "--route", "team-a/hook"], "write it as NS/SERVICE=HOST:PORT"),
         (["up", "--route", "hook=127.0.0.1:1"], "write it as NS/SERVICE=HOST:PORT"),
         (["hub", "serve", "{tmp}/none"], "there is no folder"),

@@ -10,7 +10,7 @@ from emulator.client import Client
 from emulator.contracts import Json
 from emulator.errors import ApiError
 from emulator.kinds.jsonpath import JsonPath
-from tests.emulator.servers import definition
+from tests.emulator.servers import DEFINITIONS, definition, session
 from tests.emulator.type_table import TABLE, rendered
 
 TOKEN_MOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -163,19 +163,17 @@ def broken_crd(**schema: Any) -> Json:
 @pytest.mark.parametrize(
     ("schema", "message"),
     [
-        ({"properties": {"a": {"type": "string", "format": "mac"}}}, "this format is not emulated"),
         (
             {"properties": {"a": {"type": "string", "pattern": "("}}},
             "must be a valid regular expression",
         ),
-        ({"x-kubernetes-validations": [{"rule": "duration('1s') > self"}]}, "not emulated"),
         (
             {"properties": {"a": {"type": "array", "items": {}}}},
             "must not be empty for specified array items",
         ),
     ],
 )
-def test_an_invalid_or_unsupported_crd_schema_is_rejected_with_the_reason(
+def test_an_invalid_crd_schema_is_rejected_with_the_reason(
     client: Client, schema: Json, message: str
 ) -> None:
     assert message in refusal(client, broken_crd(**schema)).message
@@ -214,14 +212,37 @@ def test_a_pattern_means_what_it_does_in_go(
         assert f"spec.{field}" in causes(refusal(client, {**odd, "spec": {field: refused}}))
 
 
-def test_a_crd_with_an_unsupported_json_path_or_conversion_is_refused(client: Client) -> None:
+def test_only_a_table_needs_the_json_path_of_a_printer_column() -> None:
     body = broken_crd()
     column = {"name": "X", "type": "string", "jsonPath": ".spec.a[?(@.x>1)]"}
     body["spec"]["versions"][0]["additionalPrinterColumns"] = [column]
-    body["spec"]["conversion"] = {"strategy": "Webhook"}
-    wrong = causes(refusal(client, body))
-    assert wrong["spec.conversion.strategy"].endswith("conversion is not emulated")
-    assert "is not emulated from position" in wrong["spec.versions[0].additionalPrinterColumns"]
+    odds = "/apis/rig.example.io/v1/namespaces/t1/odds"
+    with session() as opened:
+        opened.make("POST", DEFINITIONS, body)
+        odd = {"apiVersion": "rig.example.io/v1", "kind": "Odd", "metadata": {"name": "a"}}
+        opened.make("POST", odds, odd)
+        table = {"Accept": "application/json;as=Table;v=v1;g=meta.k8s.io"}
+        response = opened.send("GET", odds, headers=table)
+    assert response.status == 501
+    assert "JSONPath .spec.a[?(@.x>1)]" in str(response.body)
+
+
+def test_a_crd_with_a_conversion_webhook_is_served_in_its_storage_version() -> None:
+    """Another version gets 501, because its objects would have to be converted."""
+    body = definition("twins", "Twin")
+    stored = body["spec"]["versions"][0]
+    body["spec"]["versions"] = [{**stored, "name": "v1beta1", "storage": False}, stored]
+    target = {"service": {"namespace": "default", "name": "converter"}}
+    webhook = {"clientConfig": target, "conversionReviewVersions": ["v1"]}
+    body["spec"]["conversion"] = {"strategy": "Webhook", "webhook": webhook}
+    twins = "/apis/rig.example.io/{}/namespaces/t1/twins"
+    with session() as opened:
+        opened.make("POST", DEFINITIONS, body)
+        twin = {"apiVersion": "rig.example.io/v1", "kind": "Twin", "metadata": {"name": "t"}}
+        opened.make("POST", twins.format("v1"), twin)
+        response = opened.send("GET", twins.format("v1beta1"))
+    assert response.status == 501
+    assert "conversion webhooks" in str(response.body)
 
 
 def test_versions_of_a_crd_are_views_of_one_object(client: Client) -> None:

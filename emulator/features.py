@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 OLDEST_MINOR: Final = 29
-NEWEST_MINOR: Final = 36
+NEWEST_MINOR: Final = 38
 _VERSION: Final = re.compile(r"v?1\.([0-9]{1,3})(?:\.[0-9]{1,3})?")
 
 
@@ -37,6 +37,11 @@ class Features:
         return self.minor >= 30
 
     @property
+    def ratchets(self) -> bool:
+        """Return whether an update may leave invalid parts of a custom resource as they are."""
+        return self.minor >= 30
+
+    @property
     def token_binds_node(self) -> bool:
         """Return whether a token can be bound to a Node."""
         return self.minor >= 31
@@ -52,9 +57,31 @@ class Features:
         return self.minor >= 33
 
     @property
+    def ratchets_status(self) -> bool:
+        """Return whether `ratchets` also holds for the status subresource."""
+        return self.minor >= 33
+
+    @property
+    def has_name_formats(self) -> bool:
+        """Return whether the formats k8s-short-name and k8s-long-name are checked.
+
+        They came with 1.34, and a server checks only what the release before it knew.
+        """
+        return self.minor >= 35
+
+    @property
     def constrained_impersonation(self) -> bool:
         """Return whether impersonation can be granted for single verbs and resources."""
         return self.minor >= 36
+
+    @property
+    def names_lower_limits(self) -> bool:
+        """Return whether a custom resource's errors have the reasons "too short" and "too few"."""
+        return self.minor >= 38
+
+
+RECORDED: Final = Features(36)
+"""The version of most recordings, and of an API server for which none is chosen."""
 
 
 def full_version(kubernetes: str) -> str:
