@@ -15,6 +15,8 @@ spec:
     - name: v1alpha1
       served: true
       storage: true
+      subresources:
+        status: {}
       additionalPrinterColumns:
         - {name: Granted-To, type: string, jsonPath: .spec.namespace}
         - {name: Digest, type: string, jsonPath: .spec.manifestDigest}
@@ -54,3 +56,11 @@ spec:
                   description: The model's digest, as `import` prints it.
                   maxLength: 71
                   pattern: ^sha256:[0-9a-f]{64}$
+            status:
+              type: object
+              description: What the worker has recorded.
+              properties:
+                namespaceUID:
+                  type: string
+                  description: >-
+                    The UID of the namespace, once that exists. The worker deletes the grant when this namespace is gone.

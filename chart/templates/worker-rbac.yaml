@@ -15,11 +15,13 @@ rules:
   - apiGroups: [worker.gpustack.ai]
     resources: [modelartifacts/status]
     verbs: [update]
-  # The worker creates grants after an upgrade, and makes each namespace the owner of its grants.
-  # Changing an owner needs delete under OwnerReferencesPermissionEnforcement.
+  # The worker creates grants after an upgrade, and deletes each grant with its namespace.
   - apiGroups: [worker.gpustack.ai]
     resources: [modelgrants]
-    verbs: [list, watch, create, patch, delete]
+    verbs: [list, watch, create, delete]
+  - apiGroups: [worker.gpustack.ai]
+    resources: [modelgrants/status]
+    verbs: [patch]
   # The plugin writes the status.
   - apiGroups: [worker.gpustack.ai]
     resources: [nodemodelstores]
@@ -59,10 +61,10 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
-  # To warn of a signature policy that names a namespace which does not exist, and to find a grant's owner.
+  # To warn of a signature policy that names a namespace which does not exist, and to end a namespace's grants.
   - apiGroups: [""]
     resources: [namespaces]
-    verbs: [list]
+    verbs: [list, watch]
   {{- if .Values.modelManager.startupTaint }}
   # To remove the startup taint.
   - apiGroups: [""]

@@ -36,6 +36,7 @@ from gpustack_delivery.api_types.resources import (
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
     MODEL_STORES,
+    NAMESPACES,
     NODE_MODEL_STORES,
     NODES,
     PODS,
@@ -224,6 +225,7 @@ class Informers:
         self.node_stores = add(NODE_MODEL_STORES, NodeModelStore.from_wire)
         self.stores = add(MODEL_STORES, ModelStore.from_wire)
         self.nodes = add(NODES, NodeFacts.from_wire)
+        self.namespace_uids = add(NAMESPACES, lambda body: Metadata.from_wire(body).uid)
         self.csi_nodes = add(CSI_NODES, lists_driver)
         self.csi_drivers = add(
             CSI_DRIVERS, Metadata.from_wire, fields=f"metadata.name={DRIVER_NAME}"

@@ -84,13 +84,18 @@ def test_only_an_entitled_namespace_learns_where_the_model_is(env):
     assert preferred_nodes(env, "after") == ["node-a"]
 
 
-def test_a_grant_ends_with_its_namespace_even_if_it_came_first(env):
-    client = env.cluster.client
-    name = grant(env, "team-c")
+def make_namespace(env, name):
+    body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
+    env.cluster.client.create(body)
     env.cluster.settle()
-    client.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "team-c"}})
-    env.until(lambda: "ownerReferences" in client.get(API, "ModelGrant", name)["metadata"], "owned")
-    client.delete("v1", "Namespace", "team-c")
+
+
+def test_a_grant_ends_with_its_namespace_even_if_it_came_first(env):
+    grant(env, "team-c")
+    env.cluster.settle()
+    make_namespace(env, "team-c")
+    assert granted(env) == ["team-c"]
+    env.cluster.client.delete("v1", "Namespace", "team-c")
     env.until(lambda: not granted(env), "the grant is deleted")
 
 
