@@ -64,6 +64,7 @@ def names_nodes_to_anybody(patch: Patch) -> None:
 
 def prefetches_by_digest_alone(patch: Patch) -> None:
     patch.setattr(shares, "is_withheld", never)
+    patch.setattr(shares, "is_entitled", lambda _status: True)
     patch.setattr(allotment, "entitled_digest", lambda one: one and one.status.digest)
 
 

@@ -4,15 +4,16 @@ The prefetches of a namespace draw on one budget, so they are judged together. T
 prefetches and of bindings read the result, and so cannot disagree with the pins.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
-from gpustack_delivery.api_types.node_store import ModelEntry
+from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
 from gpustack_delivery.api_types.prefetch import ModelPrefetch
 from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
 from gpustack_delivery.decisions.entitlement import is_entitled, is_withheld
+from gpustack_delivery.decisions.node.reporting import reports_cache_failure
 from gpustack_delivery.decisions.prefetches import allotment, retention
 from gpustack_delivery.decisions.prefetches.allotment import NodeNames, Share
 from gpustack_delivery.kube.informer import Key
@@ -182,13 +183,11 @@ class Shares(Reconciler):
             return allotment.Request(prefetch, binding, None, 0, targets, selected - targets)
         entries = self._digest_index.possibly_stale(digest)
         reported = max((entry.size_bytes for entry in entries.values()), default=0)
-        stores = {node: informers.node_stores.get(node) for node in targets}
-        pinned_now = frozenset(
-            node for node, store in stores.items() if store and digest in store.spec.pinned
-        )
+        stores = filter(None, map(informers.node_stores.get, targets))
+        pinning = [store for store in stores if digest in store.spec.pinned]
         lapsed = retention.lapsed(prefetch, entries, now)
-        if not is_entitled(artifact.status):  # until an upgrade judges it, it keeps what it has
-            selected = targets = targets & pinned_now.union(entries, lapsed)
+        if not is_entitled(artifact.status):  # an upgrade has yet to judge it
+            selected = targets = targets & (_may_hold_import(entries, pinning) | lapsed)
         return allotment.Request(
             prefetch,
             binding,
@@ -198,7 +197,7 @@ class Shares(Reconciler):
             outside=selected - targets,
             lapsed=lapsed,
             entries=entries,
-            pinned_now=pinned_now,
+            pinned_now=frozenset(store.metadata.name for store in pinning),
             dead=frozenset(node for node in targets if self._nodes.health(node).is_dead),
         )
 
@@ -220,6 +219,18 @@ class Shares(Reconciler):
                 name = store.metadata.name
                 found.update(one.metadata.name for one in configured if one.spec.store == name)
         return frozenset(found)
+
+
+def _may_hold_import(
+    entries: Mapping[str, ModelEntry], pinning: Iterable[NodeModelStore]
+) -> NodeNames:
+    """Return the nodes that have a whole copy, or that pin one and cannot report their cache.
+
+    Other pins and downloads may be another tenant's, of which an unjudged artifact must not learn.
+    """
+    whole = (node for node, entry in entries.items() if entry.state is ModelState.READY)
+    silent = (store.metadata.name for store in pinning if reports_cache_failure(store.status))
+    return frozenset((*whole, *silent))
 
 
 def _prefetch_inputs(prefetch: ModelPrefetch) -> tuple[object, ...]:

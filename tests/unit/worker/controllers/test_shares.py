@@ -9,8 +9,10 @@ from gpustack_delivery.api_types.resources import (
     MODEL_PREFETCHES,
     MODEL_STORE_BINDINGS,
     MODEL_STORES,
+    NODE_MODEL_STORES,
     NODES,
 )
+from gpustack_delivery.decisions.node.reporting import NOTHING_MOUNTS
 from tests.unit.decisions.builders import DIGEST, OTHER, SIZE
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.worker.controllers.prefetch_harness import (
@@ -153,7 +155,7 @@ def test_a_revoked_artifact_keeps_its_pins() -> None:
 
 def fall_back(kube: EmulatedKube, withheld: str, why: str) -> None:
     """Make the artifact one that has only its expected digest, with this Withheld condition."""
-    (artifact,) = kube.all(MODEL_ARTIFACTS)
+    artifact = kube.stored(MODEL_ARTIFACTS, "model", "team-a")
     artifact["status"]["resolved"] |= {"digestSource": "Expected", "sizeBytes": 0}
     artifact["status"]["conditions"][1:] = [{"type": "Withheld", "status": withheld, "reason": why}]
     kube.put(MODEL_ARTIFACTS, artifact)
@@ -166,7 +168,7 @@ def test_an_expected_digest_is_prefetched_only_while_it_is_entitled() -> None:
     with running(kube) as run:
         for withheld, why, nodes in (
             ("Unknown", "Pending", []),
-            ("Unknown", "Upgrading", ["b"]),
+            ("Unknown", "Upgrading", []),
             ("True", "NotEntitled", []),
             ("False", "Granted", ["b", "c"]),
             ("True", "NotEntitled", []),
@@ -185,6 +187,11 @@ def test_an_upgrade_keeps_the_pins_of_an_unjudged_artifact_and_adds_none() -> No
     with running(kube) as run:
         run.until(lambda: pinning(kube) == ["b", "c"])
     fall_back(kube, "Unknown", "Upgrading")
+    add_report(kube, "b", model_entry())
+    away = {"type": "Ready", "status": "False", "message": NOTHING_MOUNTS}
+    kube.put(
+        NODE_MODEL_STORES, kube.stored(NODE_MODEL_STORES, "c") | {"status": {"conditions": [away]}}
+    )
     join(kube, "a")
     with running(kube) as run:
         add_prefetch(kube, "late", placement={"nodeSelector": {"matchLabels": {"pool": "none"}}})
@@ -194,6 +201,20 @@ def test_an_upgrade_keeps_the_pins_of_an_unjudged_artifact_and_adds_none() -> No
         fall_back(kube, "False", "Upgrading")
         run.advance(5)
         assert pinning(kube) == ["a", "b", "c"]
+
+
+def test_an_unjudged_artifact_does_not_learn_where_another_tenant_pins_its_model() -> None:
+    """If no node had the model at the upgrade, the artifact stays unjudged until one has."""
+    kube = full_binding()
+    add_artifact(kube, "confirmed")
+    fall_back(kube, "Unknown", "Upgrading")
+    add_prefetch(kube, "other", artifactRef={"name": "confirmed"}, retention=PINNED)
+    with running(kube) as run:
+        run.until(lambda: pinning(kube) == ["b", "c"])
+        add_report(kube, "b", model_entry("Downloading"))
+        run.advance(5)
+        assert pods(kube) == ["b", "c"]
+        assert reason(kube, MODEL_PREFETCHES, "warm", "Degraded") == "NotEntitled"
 
 
 def test_a_node_that_is_down_leaves_its_place_to_a_healthy_one() -> None:
