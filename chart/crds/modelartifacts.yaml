@@ -220,6 +220,20 @@ spec:
                               description: The name of the Secret.
                               minLength: 1
                               maxLength: 253
+                    uploaded:
+                      type: object
+                      description: >-
+                        A model that `gpustack-delivery upload` or `import` has brought to a node. It needs
+                        expectedDigest and a ModelGrant, and comes only from the nodes that have it.
+                      required: [name]
+                      properties:
+                        name:
+                          type: string
+                          description: >-
+                            The name, such as acme/ranker, that listings show and that loaders find in a volume with
+                            the layout HuggingFaceCache. It is sent to no hub.
+                          minLength: 1
+                          maxLength: 256
                     persistentVolumeClaim:
                       type: object
                       description: A claim of the same namespace; it is mounted directly and has no digest.
@@ -299,8 +313,8 @@ spec:
                     digestSource:
                       type: string
                       description: >-
-                        Hub if the source listed the files, or Expected if it was unreachable and expectedDigest was
-                        used.
+                        Hub if the source listed the files, or Expected if expectedDigest was used, because the source
+                        was unreachable or the model is uploaded.
                       enum: [Hub, Expected]
                     fileCount:
                       type: integer

@@ -20,7 +20,7 @@ from gpustack_delivery.api_types.conditions import (
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.patterns import Patterns
 from gpustack_delivery.api_types.resources import Json
-from gpustack_delivery.api_types.sources import RemoteSource, SourceKind
+from gpustack_delivery.api_types.sources import RemoteSource, SourceKind, UploadedSource
 from gpustack_delivery.api_types.wire import Always, Time, Wire
 
 # The Degraded reason when the source denies a public model and the refused-source Setting is Keep.
@@ -63,7 +63,7 @@ class ImageSource:
     reference: str
 
 
-type ArtifactSource = RemoteSource | ClaimSource | ImageSource
+type ArtifactSource = RemoteSource | UploadedSource | ClaimSource | ImageSource
 
 
 def read_source(wire: Mapping[str, Any]) -> ArtifactSource | None:
@@ -72,6 +72,9 @@ def read_source(wire: Mapping[str, Any]) -> ArtifactSource | None:
         member = wire.get(kind.value)
         if member is not None:
             return RemoteSource.from_wire(kind, member)
+    uploaded = wire.get(UploadedSource.kind)
+    if uploaded is not None:
+        return UploadedSource(uploaded.get("name", ""))
     claim = wire.get("persistentVolumeClaim")
     if claim is not None:
         return ClaimSource(claim.get("claimName", ""), claim.get("path", ""))

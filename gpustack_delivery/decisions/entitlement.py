@@ -2,7 +2,8 @@
 
 An artifact is *confirmed* if its source has listed the digest for the artifact's own credential. An
 artifact that fell back to its `expectedDigest` may have copied the digest from anywhere, so it
-needs a confirmed artifact or a ModelGrant to vouch for it.
+needs a confirmed artifact or a ModelGrant to vouch for it. One of an uploaded model always needs
+the grant, or it would get around every policy on the sources that a namespace may use.
 
 `entitlement` judges by the objects that exist at that moment, and nothing stores a right. The
 plugin asks it at every mount. The worker asks it whenever one of its inputs changes, and shows the
@@ -16,15 +17,18 @@ from typing import Final
 from gpustack_delivery.api_types.artifact import WITHHELD, ArtifactStatus, ModelArtifact
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, UNKNOWN, Condition, find, holds
 from gpustack_delivery.api_types.grant import GrantSpec, ModelGrant
+from gpustack_delivery.api_types.sources import UploadedSource
 
+_ASK_FOR_GRANT: Final = "ask an administrator for a ModelGrant"
 REFUSAL_REMEDY: Final = (
-    "let the artifact resolve at its hub, with a secretRef if the model is private, or ask an "
-    "administrator for a ModelGrant"
+    "let the artifact resolve at its hub, with a secretRef if the model is private, or "
+    + _ASK_FOR_GRANT
 )
 REFUSAL: Final = (
     "the hub has not confirmed this artifact's expectedDigest, and neither a confirmed artifact "
     f"nor a ModelGrant entitles its namespace to the model: {REFUSAL_REMEDY}"
 )
+_UPLOAD_REFUSAL: Final = f"this uploaded model is not granted to the namespace: {_ASK_FOR_GRANT}"
 NOT_ENTITLED: Final = "NotEntitled"
 UPGRADING: Final = "Upgrading"
 PENDING: Final = Condition(WITHHELD, UNKNOWN, "Pending", "the worker has not judged it yet")
@@ -70,6 +74,8 @@ def entitlement(
     namespace, digest = artifact.metadata.namespace, artifact.status.digest
     if digest is None:
         return None
+    if isinstance(artifact.spec.source, UploadedSource):
+        artifacts, trusts_digests = (), False
     confirmed = [one for one in artifacts if one.status.digest == digest and _is_confirmed(one)]
     if any(not one.secret_name for one in confirmed):
         return Entitlement.PUBLIC
@@ -86,7 +92,15 @@ def _is_confirmed(artifact: ModelArtifact) -> bool:
     return status.is_resolved and status.resolved is not None and status.resolved.is_proved
 
 
-def withheld_condition(found: Entitlement | None, *, upgrading: bool = False) -> Condition:
+def refusal_of(artifact: ModelArtifact | None) -> str:
+    """Return what an artifact without an entitlement is told."""
+    is_upload = artifact and isinstance(artifact.spec.source, UploadedSource)
+    return _UPLOAD_REFUSAL if is_upload else REFUSAL
+
+
+def withheld_condition(
+    artifact: ModelArtifact, found: Entitlement | None, *, upgrading: bool = False
+) -> Condition:
     """Return the Withheld condition of an artifact that fell back to its expected digest.
 
     Args:
@@ -99,7 +113,7 @@ def withheld_condition(found: Entitlement | None, *, upgrading: bool = False) ->
         return Condition(WITHHELD, FALSE if found else UNKNOWN, UPGRADING, message)
     if found:
         return Condition(WITHHELD, FALSE, found.value, _MESSAGES[found])
-    return Condition(WITHHELD, TRUE, NOT_ENTITLED, REFUSAL)
+    return Condition(WITHHELD, TRUE, NOT_ENTITLED, refusal_of(artifact))
 
 
 def is_entitled(status: ArtifactStatus) -> bool:
@@ -121,5 +135,5 @@ def predates_grants(status: ArtifactStatus) -> bool:
 
 
 def is_access_refusal(message: str) -> bool:
-    """Return whether the message of a Pod's Event contains `REFUSAL`; no field says so."""
-    return REFUSAL_REMEDY in message
+    """Return whether the message of a Pod's Event contains `refusal_of`; no field says so."""
+    return _ASK_FOR_GRANT in message

@@ -21,7 +21,7 @@ from gpustack_delivery.api_types.conditions import find, holds
 from gpustack_delivery.api_types.grant import ModelGrant
 from gpustack_delivery.api_types.node_store import ModelEntry, ModelState, NodeModelStore
 from gpustack_delivery.api_types.prefetch import LABEL_PREFETCH, ModelPrefetch
-from gpustack_delivery.api_types.sources.kinds import RemoteSource
+from gpustack_delivery.api_types.sources import RemoteSource, UploadedSource
 from gpustack_delivery.decisions.entitlement import NOT_ENTITLED, is_withheld
 from gpustack_delivery.decisions.pods.claims import claim_name
 from gpustack_delivery.decisions.pods.status import has_ended
@@ -273,13 +273,13 @@ def by_node(models: Iterable[ListedModel]) -> list[ListedCopy]:
 
 def describe_source(artifact: ModelArtifact | None) -> tuple[str | None, str | None]:
     """Return an artifact's repository, claim or image for display, and its requested revision."""
-    if artifact is None:
-        return None, None
-    match artifact.spec.source:
+    match artifact and artifact.spec.source:
         case RemoteSource(kind=kind, repository=repository, revision=revision):
             if kind.is_model_hub:
                 return repository, revision or None
             return f"{kind}:{repository}", revision or None
+        case UploadedSource(repository=name):
+            return f"{UploadedSource.kind}:{name}", None
         case ClaimSource(claim_name=claim, path=path):
             return f"claim:{claim}/{path}".rstrip("/"), None
         case ImageSource(reference=reference):

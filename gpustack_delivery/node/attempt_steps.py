@@ -18,6 +18,7 @@ from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.patterns import FileSelection
+from gpustack_delivery.api_types.sources import RemoteSource, UploadedSource
 from gpustack_delivery.decisions.authorization import MountPermit
 from gpustack_delivery.download.retries import pause_message
 from gpustack_delivery.download.reuse import reuse_files
@@ -104,7 +105,8 @@ def _try_sources(attempt: Attempt, workspace: Workspace, new_steps: _NewSteps) -
             refusal = error
             if not attempt.has_credential(permit):
                 refusal = with_secret_hint(refusal)
-            refusal = with_overwrite_hint(refusal, permit.source.kind)
+            if isinstance(permit.source, RemoteSource):
+                refusal = with_overwrite_hint(refusal, permit.source.kind)
             attempt.source_failed(refusal)
     raise refusal
 
@@ -219,11 +221,13 @@ class AttemptSteps:
         Raises:
             AttemptError: `InvalidRequest`, the configuration has no usable endpoint for the source.
         """
-        if self.permit.peers_only or not self.permit.resolved.revision:
+        permit = self.permit
+        source = permit.source
+        if isinstance(source, UploadedSource) or permit.peers_only or not permit.resolved.revision:
             return None
         try:
-            client = source_connection.client(self.permit.source.kind)
-            client.signer(self.permit.source.repository, None)  # fails if its server is not named
+            client = source_connection.client(source.kind)
+            client.signer(source.repository, None)  # fails if its server is not named
         except (ConfigurationError, SourceError) as error:
             raise AttemptError(
                 FailureReason.INVALID_REQUEST, str(error), detail=error.detail
@@ -268,6 +272,8 @@ class AttemptSteps:
         message = f"no node holds {self.attempt.digest}"
         if self.permit.peers_only:
             message += ", and its source no longer does; see the ModelArtifact's Degraded condition"
+        elif isinstance(self.permit.source, UploadedSource):
+            message += ", and no source does; ask an administrator to upload it again"
         return AttemptError(FailureReason.SOURCE_UNAVAILABLE, message)
 
     def _list(self, client: SourceClient) -> Manifest:

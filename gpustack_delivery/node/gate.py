@@ -16,7 +16,7 @@ from gpustack_delivery.decisions.authorization import (
     MountRequest,
     authorize,
 )
-from gpustack_delivery.decisions.entitlement import REFUSAL, Entitlement, entitlement
+from gpustack_delivery.decisions.entitlement import Entitlement, entitlement, refusal_of
 from gpustack_delivery.errors import RefusedError, UnknownArtifactError, UnverifiableError
 from gpustack_delivery.kube.contact import CUT_OFF_SECONDS
 from gpustack_delivery.kube.informer import Informer
@@ -82,7 +82,7 @@ class MountGate:
         if not knows_grants:
             raise UnverifiableError(_NO_GRANTS)
         self.grants.restart_watch()  # the grant may have just been created
-        raise RefusedError(REFUSAL)
+        raise RefusedError(refusal_of(artifact))
 
     def artifact(self, request: MountRequest) -> ModelArtifact | None:
         """Look up the volume's artifact in the namespace that kubelet gives for the Pod.

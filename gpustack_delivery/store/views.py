@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
-from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.api_types.sources import CachedSource
 from gpustack_delivery.errors import AttemptError, HostError, as_host_error
 from gpustack_delivery.host.keyed_locks import KeyedLocks
 from gpustack_delivery.host.paths import exists, glob
@@ -74,7 +74,7 @@ class HubCacheView:
     references: Mapping[str, str]
 
     @classmethod
-    def of(cls, tree: Path, manifest: Manifest, source: RemoteSource, commit: str) -> HubCacheView:
+    def of(cls, tree: Path, manifest: Manifest, source: CachedSource, commit: str) -> HubCacheView:
         """Return the view in which both `main` and the source's revision lead to the tree.
 
         Args:

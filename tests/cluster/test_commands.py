@@ -16,10 +16,10 @@ _NODES = ["node-1", "node-2"]
 
 
 def test_a_folder_is_uploaded_warmed_and_removed(cluster: Cluster, tmp_path: Path) -> None:
-    """The hub has the same files, so that the artifact need not wait a minute for its fallback."""
+    """The hub answers and lacks the model, so the second node can only have it from the first."""
     (tmp_path / "config.json").write_text('{"uploaded": true}')
     (tmp_path / "model.safetensors").write_bytes(noise(24 << 20))
-    cluster.serve_models(f"demo/uploaded={tmp_path}")
+    cluster.serve_models()
     namespace = cluster.namespace("commands")
 
     def command(*words: str | Path) -> list[Json]:
@@ -31,8 +31,8 @@ def test_a_folder_is_uploaded_warmed_and_removed(cluster: Cluster, tmp_path: Pat
     def plan() -> dict[str, str]:
         return {one["node"]: one["result"] for one in command("remove", "uploaded", "--dry-run")}
 
-    (first,) = command("upload", tmp_path, "--repository=demo/uploaded")
-    (again,) = command("upload", tmp_path, "--repository=demo/uploaded")
+    (first,) = command("upload", tmp_path, "--name=uploaded")
+    (again,) = command("upload", tmp_path, "--name=uploaded")
     assert (first["sentBytes"], again["sentBytes"]) == (first["sizeBytes"], 0)
     cluster.apply(*first["artifacts"])
 
@@ -45,5 +45,7 @@ def test_a_folder_is_uploaded_warmed_and_removed(cluster: Cluster, tmp_path: Pat
         kind = f"{one['kind']}.{STORED_VERSION}.{GROUP}"
         cluster.kubectl("delete", kind, one["metadata"]["name"], "-n", namespace)
     eventually(lambda: plan() == dict.fromkeys(_NODES, "Remove"), "the pins end", instead=plan)
-    removed = command("remove", "uploaded")
+    with pytest.raises(ProgramFailed, match="--yes"):
+        command("remove", "uploaded")
+    removed = command("remove", "uploaded", "--yes")
     assert {one["node"]: one["result"] for one in removed} == dict.fromkeys(_NODES, "Removed")

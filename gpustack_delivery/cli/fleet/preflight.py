@@ -2,12 +2,8 @@
 
 import argparse
 from collections.abc import Iterable
-from contextlib import suppress
 
-from gpustack_delivery.api_types.artifact import DEGRADED, ModelArtifact
-from gpustack_delivery.api_types.conditions import holds
 from gpustack_delivery.api_types.resources import (
-    MODEL_ARTIFACTS,
     MODEL_GRANTS,
     NAMESPACES,
     NODE_MODEL_STORES,
@@ -15,11 +11,9 @@ from gpustack_delivery.api_types.resources import (
     PODS,
     SELF_ACCESS_REVIEWS,
 )
-from gpustack_delivery.api_types.sources.kinds import SourceKind
 from gpustack_delivery.api_types.wire import present
-from gpustack_delivery.cli.revisions import warn
-from gpustack_delivery.errors import ConfigurationError, DeliveryError, ForbiddenError
-from gpustack_delivery.kube.objects import get_or_none, list_all
+from gpustack_delivery.errors import ConfigurationError, DeliveryError
+from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
 
 
@@ -51,28 +45,3 @@ def require_namespaces(kube: Kube, namespaces: Iterable[str]) -> None:
                 f"the namespace {name} does not exist, or is being deleted: correct its name, or "
                 "create it first"
             )
-
-
-def warn_unless_air_gapped(kube: Kube, hub: SourceKind) -> None:
-    """Warn that a repository which the hub lacks resolves only while the hub is unreachable.
-
-    Whether the cluster reaches the hub shows only in how its other artifacts have resolved.
-    """
-    artifacts = []
-    with suppress(ForbiddenError):
-        found = list_all(kube, MODEL_ARTIFACTS)
-        artifacts = [
-            ModelArtifact.from_wire(one) for one in found if hub.value in one["spec"]["source"]
-        ]
-    fell_back = {
-        one.status.is_fallback
-        for one in artifacts
-        if one.status.is_resolved and not holds(one.status.conditions, DEGRADED)
-    }
-    if fell_back == {True}:
-        return
-    warn(
-        f"{'since' if fell_back else 'if'} this cluster reaches its hub, the artifact will never "
-        "resolve, because the hub has no repository local/NAME: name one with the same files with "
-        "--repository, or put the model in a bucket or a registry instead (docs/own-weights.md)"
-    )

@@ -18,16 +18,13 @@ import yaml
 from gpustack_delivery.api_types.grant import UPLOADED_TO, GrantSpec, uploaded_to
 from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, MODEL_GRANTS, Json
+from gpustack_delivery.api_types.sources import UploadedSource
 from gpustack_delivery.api_types.wire import present
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments
 from gpustack_delivery.cli.fleet.local import files_of, read_models
 from gpustack_delivery.cli.fleet.placing import rank_nodes
 from gpustack_delivery.cli.fleet.plugins import CutOffError, Plugins, add_plugin_namespace
-from gpustack_delivery.cli.fleet.preflight import (
-    require_namespaces,
-    require_rights,
-    warn_unless_air_gapped,
-)
+from gpustack_delivery.cli.fleet.preflight import require_namespaces, require_rights
 from gpustack_delivery.cli.fleet.sending import NoRoomError, send
 from gpustack_delivery.cli.fleet.session import add_dry_run, note, session
 from gpustack_delivery.cli.revisions import HUBS, add_pattern_arguments, hub_kind
@@ -53,13 +50,13 @@ from gpustack_delivery.terminal import add_output_argument, non_empty, write_dat
 from gpustack_delivery.waiting import ClockEvent
 
 EXAMPLES: Final = """\
-  gpustack-delivery upload ./qwen3 -n team-a --repository Qwen/Qwen3-32B | kubectl apply -f -
+  gpustack-delivery upload ./ranker -n team-a | kubectl apply -f -
+  gpustack-delivery upload ./qwen3 -n team-a --repository Qwen/Qwen3-32B  # a hub's model
   gpustack-delivery upload /media/disk --grant team-a --grant team-b  # all models of an export
   gpustack-delivery upload models.tar -n team-a --node gpu-1 --dry-run
 """
 _SHOW_SECONDS: Final = 0.2
 _RETRY_SECONDS: Final = (1.0, 5.0, 20.0)
-_NO_OWNER: Final = "local/"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -71,7 +68,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--grant", action="append", default=[], metavar="NAMESPACE", help=grant)
     add("--node", metavar="NAME", help="default: one that has the model, or else the most room")
     add("--name", help="of the artifact (default: the repository's, or else the folder's)")
-    repository = "the artifact's source (default: local/NAME)"
+    repository = "the hub's repository with the same files (default: none, and no hub is asked)"
     add("--repository", type=non_empty, metavar="REPOSITORY[@REVISION]", help=repository)
     add("--hub", choices=HUBS, default="", help="the hub of the files (default: huggingface)")
     add_pattern_arguments(parser)
@@ -96,8 +93,6 @@ def run(args: argparse.Namespace) -> int:
         require_rights(kube, args)
         require_namespaces(kube, namespaces)
         _plugins(kube, args)
-        if (args.repository or _NO_OWNER).startswith(_NO_OWNER):
-            warn_unless_air_gapped(kube, hub_kind(args))
         items, count = _upload_all(kube, args, namespaces)
     for item in items:
         alone = (
@@ -246,8 +241,11 @@ def _artifact(args: argparse.Namespace, digest: str, namespace: str, *, alone: b
     name = "-".join(re.findall("[a-z0-9]+", title.lower()))[:50].rstrip("-") or "model"
     name = args.name or (name if alone else f"{name}-{hex_of(digest)[:12]}")
     require_object_name("--name", name)
-    member = present({"repository": repository or f"{_NO_OWNER}{name}", "revision": revision})
-    spec: Json = {"source": {hub_kind(args).value: member}, "expectedDigest": digest}
+    source: Json = {UploadedSource.kind: {"name": f"local/{name}"}}
+    if args.repository:
+        member = {"repository": repository} | present({"revision": revision})
+        source = {hub_kind(args).value: member}
+    spec: Json = {"source": source, "expectedDigest": digest}
     spec |= present({"allowPatterns": list(args.allow), "ignorePatterns": list(args.ignore)})
     for denial in validate_artifact(spec, image_volumes=False):
         raise ConfigurationError(f"the artifact would be refused: {denial.field} {denial.message}")

@@ -29,7 +29,7 @@ from gpustack_delivery.api_types.resources import (
     Resource,
 )
 from gpustack_delivery.api_types.selector import Selector, parse_selector
-from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.api_types.sources import CachedSource
 from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments
 from gpustack_delivery.cli.doctor.objects import ClusterObjects, stored
@@ -131,7 +131,7 @@ def _cacheable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
     artifact = get_artifact(kube, name, namespace)
     if artifact is None:
         raise ConfigurationError(f"there is no ModelArtifact {name} in the namespace {namespace}")
-    if not isinstance(artifact.spec.source, RemoteSource):
+    if not isinstance(artifact.spec.source, CachedSource):
         raise ConfigurationError(f"{name} is a claim or an image, which nodes do not cache")
     return artifact
 

@@ -5,8 +5,11 @@ The pause between requests grows with the age of the fallback, so that an air-ga
 few useless requests. If a node reports a failed download, a Pod is probably waiting for the model,
 and the pause is shortened to between one and ten minutes. It is also at most ten minutes for an
 artifact that is not entitled to the nodes' copies, which is useless until the hub answers.
+
+An uploaded model's artifact is a fallback from the start and for good, and no hub is asked.
 """
 
+from dataclasses import replace
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import (
@@ -18,7 +21,7 @@ from gpustack_delivery.api_types.artifact import (
     Resolved,
 )
 from gpustack_delivery.api_types.conditions import FALSE, TRUE, Condition, find, holds
-from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.api_types.sources import RemoteSource, UploadedSource
 from gpustack_delivery.decisions.artifacts.artifact_conditions import (
     with_condition,
     with_degraded,
@@ -39,10 +42,12 @@ _LONGEST_NEEDED_SECONDS: Final = 600.0
 FALLBACK_NOTE: Final = "the hub could not be reached; the expected digest is used as a fallback"
 ONLY_COPIES_NOTE: Final = "; only copies that nodes already have can be mounted"
 NO_COPY_REMEDY: Final = (
-    "restore access to the hub (the worker keeps retrying), "
-    "or bring the model to a node with `gpustack-delivery import`"
+    "bring the model to a node with `gpustack-delivery upload`, "
+    "or restore access to its hub if it has one (the worker keeps retrying)"
 )
 NO_COPY: Final = f"no node has this model and the hub could not be reached; {NO_COPY_REMEDY}"
+_UPLOADED_NOTE: Final = "the model is delivered only from the nodes that have it"
+_NO_UPLOAD: Final = "no node in service has this model: upload it with `gpustack-delivery upload`"
 _OTHER_FILES: Final = frozenset({ResolutionReason.DIGEST_MISMATCH, ResolutionReason.EMPTY_MANIFEST})
 _UNREACHABLE: Final = Condition(HUB_UNREACHABLE, TRUE, "NoAnswer", FALLBACK_NOTE)
 
@@ -51,6 +56,19 @@ def fall_back(status: ArtifactStatus, expected_digest: str, now: float) -> Artif
     """Return the status of an artifact that resolves to its expected digest without the hub."""
     resolved = Resolved(float(int(now)), expected_digest, DigestSource.EXPECTED)
     return with_condition(with_success(status, resolved, now, FALLBACK_NOTE), PENDING, now)
+
+
+def uploaded(status: ArtifactStatus, expected_digest: str, now: float) -> ArtifactStatus:
+    """Return the status of an uploaded model's artifact that resolves, also after a revocation."""
+    fallen = fall_back(status, expected_digest, now)
+    kept = replace(fallen, resolved=status.resolved or fallen.resolved)
+    return with_resolved(kept, TRUE, "Resolved", _UPLOADED_NOTE, now)
+
+
+def grace(status: ArtifactStatus, now: float) -> float | None:
+    """Return for how much longer a fallback is healthy without a copy, or None if that is over."""
+    left = QUIET_SECONDS - _age(status, now)
+    return left if left > 0 else None
 
 
 def is_contradicted(spec: ArtifactSpec, status: ArtifactStatus, refusal: StepFailure) -> bool:
@@ -100,25 +118,33 @@ def due(status: ArtifactStatus, planned: float, asked_at: float) -> float:
     return min(planned, asked_at + pause)
 
 
-def with_availability(status: ArtifactStatus, now: float) -> ArtifactStatus:
-    """Update a fallback's Degraded condition from its node counts, if its hub is unreachable."""
-    away = status.is_fallback and status.is_resolved and _is_hub_unreachable(status)
-    if away:
-        return with_hub_unreachable(status, now)
-    return status
+def with_availability(spec: ArtifactSpec, status: ArtifactStatus, now: float) -> ArtifactStatus:
+    """Update a fallback's Degraded condition from its node counts, unless a hub answers."""
+    if not (status.is_fallback and status.is_resolved):
+        return status
+    if isinstance(spec.source, UploadedSource):
+        return _by_copies(status, _NO_UPLOAD, None, now)
+    return with_hub_unreachable(status, now) if _is_hub_unreachable(status) else status
 
 
 def with_hub_unreachable(status: ArtifactStatus, now: float) -> ArtifactStatus:
-    """Return the status of a fallback whose hub is unreachable: Degraded if no node has the model.
+    """Return the status of a fallback whose hub is unreachable."""
+    return _by_copies(status, NO_COPY, _UNREACHABLE, now)
+
+
+def _by_copies(
+    status: ArtifactStatus, message: str, hub: Condition | None, now: float
+) -> ArtifactStatus:
+    """Return the status with Degraded=True if no node has the model, and with False otherwise.
 
     The contract requires a new fallback to be healthy. It therefore becomes Degraded only after a
     node has tried to download the model, or after `QUIET_SECONDS`.
     """
     nodes = status.nodes
-    missed = nodes.failed or nodes.downloading or _age(status, now) >= QUIET_SECONDS
+    missed = nodes.failed or nodes.downloading or grace(status, now) is None
     if missed and not nodes.ready:
         reason = ResolutionReason.SOURCE_UNAVAILABLE
-        return with_degraded(status, TRUE, reason, NO_COPY, now, hub=_UNREACHABLE)
+        return with_degraded(status, TRUE, reason, message, now, hub=hub)
     return with_degraded(status, FALSE, "Healthy", "", now)
 
 

@@ -122,7 +122,7 @@ def _delay(
 ) -> float | None:
     """Return the requeue delay for an artifact that is revoked for lack of a trusted signature.
 
-    It is 0 if the source has yet to be searched for one, and None for a claim or an image.
+    It is 0 if the source has yet to be searched for one, and None if there is no server.
     """
     if not isinstance(artifact.spec.source, RemoteSource):
         return None
@@ -144,7 +144,9 @@ def _refusal(artifact: ModelArtifact, requirement: SignatureRequirement) -> Step
             f"{SIGNATURE_POLICY.name}, which {requirement.problem}"
         )
     elif not isinstance(artifact.spec.source, RemoteSource):
-        message += "a claim or an image cannot be checked: use a hub, a bucket or a registry"
+        message += (
+            "an upload, a claim or an image cannot be checked: use a hub, a bucket or a registry"
+        )
     elif signers:
         message += (
             f"no longer trusts {' or '.join(signers)}; the source is asked for another signature"

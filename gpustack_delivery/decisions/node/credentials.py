@@ -8,6 +8,7 @@ Secret. It records a checksum of the credential that it sends itself, and a node
 from collections.abc import Mapping
 from typing import Final
 
+from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.api_types.sources.purposes import credential_checksum, is_foreign
 from gpustack_delivery.decisions.authorization import MountPermit
 from gpustack_delivery.errors import NotReadyError
@@ -30,7 +31,9 @@ def mount_credential(permit: MountPermit, secret: Mapping[str, str]) -> Token | 
         NotReadyError: the call has a credential that the artifact does not use.
     """
     source = permit.source
-    token = source.credential(secret) if source.secret_name else None
+    if not (isinstance(source, RemoteSource) and source.secret_name):
+        return None
+    token = source.credential(secret)
     if token is None:
         return None
     if permit.credential_checksum:

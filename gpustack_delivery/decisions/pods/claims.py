@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.resources import DRIVER_NAME, Json
-from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.api_types.sources import CachedSource
 from gpustack_delivery.api_types.wire import present
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.authorization import HUB_CACHE
@@ -61,7 +61,7 @@ def inline_source(
             "of this name: create the artifact, and the Pod's controller will try again"
         )
     source = artifact.spec.source
-    if not isinstance(source, RemoteSource):
+    if not isinstance(source, CachedSource):
         return (
             f"the ModelArtifact {name} is a claim or an image: mount that itself; "
             f"`gpustack-delivery volume {name} -n {namespace}` prints the volume"

@@ -22,7 +22,7 @@ from gpustack_delivery.api_types.artifact import (
 )
 from gpustack_delivery.api_types.conditions import find
 from gpustack_delivery.api_types.resources import DRIVER_NAME, Json
-from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.api_types.sources import CachedSource
 from gpustack_delivery.decisions.addresses import object_name_problem
 from gpustack_delivery.decisions.admission import Denial
 from gpustack_delivery.decisions.pods.volumes import ATTRIBUTE_NAME, read_attributes
@@ -104,7 +104,7 @@ def complete(
         return Denial(here, message)
     source = artifact.spec.source
     resolved = artifact.status.resolved
-    if not isinstance(source, RemoteSource):
+    if not isinstance(source, CachedSource):
         message = (
             f"the ModelArtifact {name} is a claim or an image: mount that as a volume of its own; "
             f"`gpustack-delivery volume {name} -n {namespace}` prints it"

@@ -26,7 +26,7 @@ from gpustack_delivery.api_types.artifact import (
 )
 from gpustack_delivery.api_types.metadata import Metadata
 from gpustack_delivery.api_types.resources import DRIVER_NAME, PODS, Json, Resource
-from gpustack_delivery.api_types.sources import RemoteSource
+from gpustack_delivery.api_types.sources import CachedSource
 from gpustack_delivery.decisions.pods.preference import PREFERRED, prefer
 from gpustack_delivery.decisions.pods.pulling import PULL_EARLY_LABEL
 from gpustack_delivery.decisions.pods.rendering import volume
@@ -58,7 +58,7 @@ class MountedArtifact:
     @property
     def digest(self) -> str | None:
         """Return the digest that the node plugin delivers, None if it delivers nothing."""
-        if isinstance(self.artifact.spec.source, RemoteSource):
+        if isinstance(self.artifact.spec.source, CachedSource):
             return self.artifact.status.digest
         return None
 
@@ -108,7 +108,7 @@ def template_problem(template: Json) -> str | None:
 def mounted(artifact: ModelArtifact, name: str) -> Json:
     """Return the volume through which a Pod mounts an artifact.
 
-    A claim or an image is mounted directly. Only a remote source goes through the node plugin.
+    A claim or an image is mounted directly. Every other source goes through the node plugin.
 
     Rule: NS-REQ-02.
     """

@@ -168,7 +168,8 @@ def _source(source: Mapping[str, Any]) -> str:
         fields = source.get(kind.value)
         if isinstance(fields, dict):
             return f"{kind}:{RemoteSource.from_wire(kind, fields).repository}"
-    for member, key in (("persistentVolumeClaim", "claimName"), ("image", "reference")):
+    named_by = {"uploaded": "name", "persistentVolumeClaim": "claimName", "image": "reference"}
+    for member, key in named_by.items():
         fields = source.get(member)
         if isinstance(fields, dict):
             return f"{member}:{fields.get(key, '')}"

@@ -83,6 +83,9 @@ def test_no_spec_that_could_select_other_files_is_admitted(
         assert "set allowPatterns" in answer(source), kind
         assert answer(source, allowPatterns=PATTERNS) == "", kind
         assert answer(source, allowPatterns=PATTERNS, expectedDigest=DIGEST) == "", kind
+    uploaded = {"uploaded": {"name": "local/model"}}
+    assert "set allowPatterns" in answer(uploaded, expectedDigest=DIGEST)
+    assert answer(uploaded, allowPatterns=PATTERNS, expectedDigest=DIGEST) == ""
     for whole in (
         {"persistentVolumeClaim": {"claimName": "weights"}},
         {"image": {"reference": f"registry.example/weights@{DIGEST}"}},

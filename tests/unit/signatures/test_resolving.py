@@ -294,6 +294,17 @@ def test_an_image_source_is_refused_where_signatures_are_required() -> None:
         assert run.condition_summary == HEALTHY
 
 
+def test_an_uploaded_model_is_refused_where_signatures_are_required() -> None:
+    with running(FakeHub(), trusting(KEY)) as run:
+        run.create({"uploaded": {"name": "local/m"}}, expectedDigest="sha256:" + "0" * 64)
+        assert (run.condition_summary, run.resolved) == (REFUSED, {})
+        demand(run, "")
+        assert run.condition_summary.startswith(HEALTHY)
+        demand(run, trusting(KEY))
+        assert run.condition_summary.startswith(REFUSED)
+        assert "an upload, a claim or an image cannot be checked" in message(run)
+
+
 def test_a_signed_model_resolves_through_both_hub_clients() -> None:
     """Each client downloads `model.sig` in its own way."""
     with installed() as installation:

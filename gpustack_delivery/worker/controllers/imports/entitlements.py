@@ -105,7 +105,7 @@ class Entitlements(Reconciler):
             trusts_digests=TRUST_EXPECTED_DIGEST.value(self._settings.values()),
         )
         upgrading = predates_grants(status) and not made and not self._has_evidence(artifact)
-        condition = withheld_condition(found, upgrading=upgrading)
+        condition = withheld_condition(artifact, found, upgrading=upgrading)
         return with_condition(status, condition, self._clock.now())
 
     def _has_evidence(self, artifact: ModelArtifact) -> bool:

@@ -16,6 +16,7 @@ import pytest
 
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.plugin_pods import PluginPod
+from spec_tests.targets.loopback import free_port
 from tests.unit.installed.installation import API, NAMESPACE, Installation, installed
 
 NODES = ("node-a", "node-b")
@@ -87,7 +88,8 @@ class Fleet:
 
 @contextmanager
 def open_fleet(folder: Path) -> Iterator[Fleet]:
-    with installed() as env, pytest.MonkeyPatch.context() as patch:
+    values = {"modelManager": {"port": free_port()}}  # for peer sync
+    with installed(values) as env, pytest.MonkeyPatch.context() as patch:
         client = env.cluster.client
         for name in NODES:
             node = env.cluster.add_node(name)

@@ -13,7 +13,6 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from emulator.hubs import Status
 from gpustack_delivery.api_types.node_store import NodeModelStore, Watermarks
 from gpustack_delivery.cli.fleet import local, placing, sending, upload
 from gpustack_delivery.decisions.node.capacity import effective
@@ -53,18 +52,18 @@ def export(fleet, folder, *seeds):
     return digests
 
 
-def test_the_printed_artifact_mounts_the_folder_without_a_hub(fleet, tmp_path):
+def test_the_printed_artifact_mounts_the_folder_and_no_hub_is_asked(fleet, tmp_path):
     files = model(tmp_path / "My_Model", 1)
     (tmp_path / "My_Model/notes.md").write_text("left out")
     flags = ("-n", "team-a", "--grant=team-b", "--ignore=*.md", "--node=node-b")
     ours, theirs = yaml.safe_load_all(fleet.run("upload", tmp_path / "My_Model", *flags).out)
     assert theirs["metadata"] == {"name": "my-model", "namespace": "team-b"}
     assert grants(fleet, ours["spec"]["expectedDigest"]) == ["team-a", "team-b"]
-    outage = fleet.env.hub.faults.add(Status(503), at="any")
+    fleet.env.hub.requests.clear()
     fleet.env.cluster.client.create(ours)
     fleet.env.resolved("my-model", "team-a")
     assert fleet.env.mounted("server", "my-model", "team-a", "node-b") == files
-    fleet.env.hub.faults.remove(outage)
+    assert fleet.env.hub.requests.entries() == []
     (again,) = fleet.run("upload", tmp_path / "My_Model", *flags[:-1], "-o=json").items
     assert (again["node"], again["sentBytes"]) == ("node-b", 0)
 
@@ -283,20 +282,15 @@ def test_a_failing_model_does_not_stop_the_others(fleet, tmp_path):
     assert all(f"{one[:19]} is not uploaded" in done.err for one in (damaged, refused))
 
 
-def test_an_artifact_that_cannot_resolve_is_announced_before_the_hashing(fleet, tmp_path):
+def test_the_artifact_names_the_repository_that_is_given(fleet, tmp_path):
     files = model(tmp_path / "known", 23)
     fleet.env.hub.add_repository("acme/known", files)
     done = fleet.run(
         "upload", tmp_path / "known", "-n=team-a", "--repository=acme/known", "--dry-run"
     )
-    assert "never resolve" not in done.err
-    fleet.env.cluster.client.create(yaml.safe_load(done.out))
-    fleet.env.resolved("known", "team-a")
-    words = ("upload", tmp_path / "absent", "-n=team-a")
-    said = fleet.run(*words, status=2).err
-    assert "since this cluster reaches its hub" in said
-    assert "own-weights.md" in said
-    assert "if this cluster reaches its hub" in fleet.run(*words, "--hub=modelscope", status=2).err
+    artifact = fleet.env.cluster.client.create(yaml.safe_load(done.out))
+    assert artifact["spec"]["source"]["huggingFace"]["repository"] == "acme/known"
+    assert fleet.env.resolved("known", "team-a") == artifact["spec"]["expectedDigest"]
 
 
 def test_namespaces_and_rights_are_checked_before_the_hashing(fleet, tmp_path):

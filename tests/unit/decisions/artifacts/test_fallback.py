@@ -38,7 +38,7 @@ def fallen_back(**counts: int) -> ArtifactLifecycle:
 def count(lifecycle: ArtifactLifecycle, **counts: int) -> None:
     """Set the artifact's `status.nodes`, and update its conditions as the controller does."""
     status = replace(lifecycle.artifact.status, nodes=NodeCounts(**counts))
-    status = with_availability(status, lifecycle.now)
+    status = with_availability(lifecycle.artifact.spec, status, lifecycle.now)
     lifecycle.artifact = replace(lifecycle.artifact, status=status)
 
 
@@ -85,7 +85,7 @@ def test_a_fallback_is_degraded_while_no_node_has_a_copy() -> None:
     ask(lifecycle, DOWN)
     assert lifecycle.condition_summary == NO_COPY
     status = lifecycle.artifact.status
-    assert with_availability(status, lifecycle.now + 60) == status
+    assert with_availability(lifecycle.artifact.spec, status, lifecycle.now + 60) == status
     reworded = tuple(replace(one, message="other words") for one in status.conditions)
     lifecycle.artifact = replace(lifecycle.artifact, status=replace(status, conditions=reworded))
     count(lifecycle, ready=1)
