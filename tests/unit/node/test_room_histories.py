@@ -12,6 +12,7 @@ import sys
 import tarfile
 import threading
 from collections.abc import Callable, Iterable
+from contextlib import redirect_stdout
 from math import inf
 from typing import Any, Final
 
@@ -23,6 +24,8 @@ from gpustack_delivery.node import report_trigger
 from gpustack_delivery.store.incoming.writer import AppendOnlyFile
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.markers import encode_listing
+from gpustack_delivery.store.media.importing import ROOM_ADVICE
+from gpustack_delivery.store.partials import unfinished_imports
 from tests.unit.node.fake_hub import manifest_of
 from tests.unit.node.harness import NodeHarness
 from tests.unit.node.tight_disk import DISK_KIB, LAST_FILE, TightDisk
@@ -160,28 +163,46 @@ class History:
             self.disk.configure(pinned=pinned ^ {name})
 
     def import_model(self) -> None:
-        """Import a model slowly, perhaps beside its stuck download, where the import may fail."""
+        """Import a model slowly, perhaps past the watermark, or beside its stuck download."""
         absent = SIZES.keys() - self.models - self.waiting.keys()
-        fitting = {name for name in absent if self.usage(self.models | {name}) <= self.high}
-        for name in self.one_of(sorted(fitting, key=lambda one: (SIZES[one], one))[-2:], "import"):
+        limit = self.random.choice([self.high, self.high, DISK_KIB])
+        fitting = {name for name in absent if self.usage(self.models | {name}) <= limit}
+        # The end of a grace period is known only to within a step.
+        sure = {name for name in fitting if self.fits(name, -REACTION) == self.fits(name, REACTION)}
+        for name in self.one_of(sorted(sure, key=lambda one: (SIZES[one], one))[-2:], "import"):
             is_stuck = self.start_stuck_download(name)
             whole = not is_stuck or self.random.random() < 0.7
             self.story.append(f"  beside a stuck download: {is_stuck}, to the end: {whole}")
+            if not self.fits(name):
+                self.expect_refusal(name)
+                continue
 
             def pause(name: str = name) -> None:
                 self.writing.add(name)
                 self.disk.advance(REACTION)
                 self.check_deletions()
 
-            archive = SlowArchive(self.disk.files[name], pause, whole=whole)
-            self.patch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(archive)))
-            code = main(["import", "--cache-root", str(self.node.cache), "-"])
+            code = self.run_import(name, pause, whole=whole)
             assert self.writing, self.story
             assert (code == 0) == whole, self.story
             self.node.hub.gate.set()
             self.disk.advance(REACTION if is_stuck else 0)
             assert name in self.disk.models(), self.story
             self.writing.clear()
+
+    def expect_refusal(self, name: str) -> None:
+        """An import for which the unused models cannot make room fails, and leaves nothing."""
+        self.story.append("  past the watermark")
+        with redirect_stdout(io.StringIO()) as said:
+            code = self.run_import(name, lambda: None, whole=True)
+        assert (code, ROOM_ADVICE in said.getvalue()) == (1, True), self.story
+        assert name not in self.disk.models(), self.story
+        assert not unfinished_imports(self.node.plugin._cache.root), self.story
+
+    def run_import(self, name: str, pause: Callable[[], None], *, whole: bool) -> int:
+        archive = SlowArchive(self.disk.files[name], pause, whole=whole)
+        self.patch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(archive)))
+        return main(["import", "--cache-root", str(self.node.cache), "-"])
 
     def start_stuck_download(self, name: str) -> bool:
         """Start a Pod whose download stops in the last file; return False if it cannot be so."""
@@ -276,6 +297,10 @@ class History:
         recent = {name for name in models if self.used_at.get(name, -inf) > since}
         return models & (self.running | self.disk.pinned | recent)
 
+    def fits(self, name: str, more_grace: int = 0) -> bool:
+        """Return whether a model fits under the high watermark once the unused ones are gone."""
+        return self.usage(self.kept(self.models, GRACE + more_grace) | {name}) <= self.high
+
     def expect(self, holds: object, fault: str, detail: object = "") -> None:
         """Note the first breach of each fact with its history, and go on to find others."""
         if not holds:
@@ -305,9 +330,8 @@ class History:
         self.expect(is_low or not unused, "unused models do not give way", unused)
 
     def check_waits(self) -> None:
-        kept = self.kept(self.models, GRACE + REACTION)
         for name in self.waiting.keys() - self.models:
-            self.expect(self.usage(kept | {name}) > self.high, "a Pod waits beside room", name)
+            self.expect(not self.fits(name, REACTION), "a Pod waits beside room", name)
 
     def check_status(self) -> None:
         wanted = self.running | self.disk.pinned
