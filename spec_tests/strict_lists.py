@@ -22,7 +22,7 @@ def reasons(config: pytest.Config, option: str) -> Mapping[str, str]:
     if file is None:
         return {}
     try:
-        table = tomllib.loads(file.read_text(encoding="utf-8"))
+        table = tomllib.loads(file.read_text(encoding="utf-8-sig"))
     except (OSError, ValueError) as error:
         raise pytest.UsageError(f"{option} {file}: {error}") from error
     for entry, reason in table.items():

@@ -475,4 +475,4 @@ def _decode(encoded: str) -> str:
         raw = base64.b64decode(encoded or "", validate=True)
     except binascii.Error:
         return UNREADABLE
-    return raw.decode(errors="replace").strip()
+    return raw.decode("utf-8-sig", "replace").strip()

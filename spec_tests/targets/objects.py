@@ -44,7 +44,7 @@ def read(
         peer_port: substituted for `{peer_port}` in the values of charts.
 
     Raises:
-        ManifestError: a pattern matches nothing.
+        ManifestError: a pattern matches nothing, or a file is not UTF-8.
     """
     found: list[Json] = []
     for pattern in manifest.objects:
@@ -186,7 +186,10 @@ def _with_peer_port(value: Any, peer_port: int) -> Any:
 
 
 def _documents(file: Path, values: Mapping[str, str]) -> list[Json]:
-    text = _as_json(file.read_text(encoding="utf-8"), tuple(values))
+    try:
+        text = _as_json(file.read_text(encoding="utf-8-sig"), tuple(values))
+    except UnicodeDecodeError as error:
+        raise ManifestError(f"objects: {file} is not UTF-8: save it in that encoding") from error
     for name, value in values.items():
         text = text.replace(_MARK.format(name), value)
     documents: list[Json] = json.loads(text)

@@ -217,6 +217,7 @@ def test_preflight_accepts_a_valid_manifest(tmp_path: Path) -> None:
         (PLUGIN + 'objects = ["*.toml"]\n', "every document has apiVersion"),
         (PLUGIN + 'objects = ["list.yaml"]\n', "every document has apiVersion"),
         (PLUGIN + 'objects = ["broken.yaml"]\n', "objects: while parsing"),
+        (PLUGIN + 'objects = ["utf-16.yaml"]\n', "utf-16.yaml is not UTF-8"),
         (PLUGIN + 'objects = ["folder"]\n', "objects: "),
         (PLUGIN + CHART + "chart-values.modelManager.nope = 1\n", "nope"),
         (PLUGIN + CHART + '[environment]\n"A=B" = "1"\n', "'A=B' cannot be a variable"),
@@ -227,6 +228,7 @@ def test_preflight_errors_are_one_line(tmp_path: Path, text: str, message: str) 
     (tmp_path / "folder").mkdir()
     (tmp_path / "list.yaml").write_text("- a\n---\n- b\n", encoding="utf-8")
     (tmp_path / "broken.yaml").write_text("a: [b\n", encoding="utf-8")
+    (tmp_path / "utf-16.yaml").write_text("kind: ConfigMap\n", "utf-16")
     with pytest.raises(ManifestError) as refused:
         check(load(written(tmp_path, HEAD + text)))
     assert message in str(refused.value)

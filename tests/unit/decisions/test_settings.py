@@ -188,6 +188,13 @@ def test_known_keys_of_the_secret_are_decoded_and_trimmed() -> None:
     assert settings.read_secret(None) == {}
 
 
+def test_a_value_from_a_file_may_have_a_byte_order_mark() -> None:
+    """Otherwise the first host of this list would be reached through the proxy."""
+    saved = base64.b64encode("hub.example,10.0.0.0/8\r\n".encode("utf-8-sig")).decode()
+    stored = settings.read_secret({"data": {settings.NO_PROXY.name: saved}})
+    assert stored == {settings.NO_PROXY.name: "hub.example,10.0.0.0/8"}
+
+
 def test_garbage_reads_as_a_value_no_check_accepts() -> None:
     """Invalid UTF-8 and invalid base64 become replacement characters."""
     data = {

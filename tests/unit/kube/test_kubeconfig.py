@@ -188,6 +188,15 @@ def test_trailing_whitespace_is_stripped_from_a_token(
     assert identity.authorization().reveal() == f"Bearer {TOKEN}"
 
 
+def test_a_token_file_may_have_a_byte_order_mark_but_no_other_encoding(good, tmp_path):
+    token = tmp_path / "tok"
+    path = with_user(good, tmp_path / "config", {"tokenFile": "tok"})
+    token.write_text(f"{TOKEN}\r\n", "utf-8-sig")
+    assert Kubeconfig(path).authorization().reveal() == f"Bearer {TOKEN}"
+    token.write_text(f"{TOKEN}\r\n", "utf-16")
+    assert f"the `tokenFile` {token}, which is not UTF-8" in refusal(path)
+
+
 @pytest.mark.parametrize("odd", ["\n", "\r", "\0", "\ufeff", "\N{EM DASH}", "\x7f"])
 def test_an_invalid_token_is_rejected_and_not_quoted(
     odd: str, good: dict[str, Any], tmp_path: Path
