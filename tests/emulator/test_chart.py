@@ -56,6 +56,7 @@ def text(source: str, **dot: Any) -> str:
             '{{ hasKey .map "inner" }} {{ get .map "inner" }} {{ keys .map }}',
             "true 1 [inner other]",
         ),
+        ('{{ if lookup "v1" "Secret" "ns" "tls" }}kept{{ else }}new{{ end }}', "new"),
         ('{{ regexMatch "^x$" .name }} {{ regexMatch "^y" .name }}', "true false"),
         ('{{ "a" | b64enc }} {{ squote "x" }} {{ replace "a" "b" "aa" }}', "YQ== 'x' bb"),
         ("{{ add 1 2 3 }} {{ sub 3 1 }} {{ mul 2 3 }} {{ int 7.0 }}", "6 2 6 7"),
