@@ -49,16 +49,20 @@ _PARTS: Final[tuple[tuple[str, type], ...]] = (
 
 @dataclass(frozen=True, slots=True)
 class MountedArtifact:
-    """A resolved artifact that a Pod mounts, with the volume's name and the mount path."""
+    """A resolved artifact that a Pod uses, with the volume's name and the mount path.
+
+    `by_engine` means that the Pod gets no volume, because its inference engine downloads the model.
+    """
 
     name: str
     mount_path: str
     artifact: ModelArtifact
+    by_engine: bool = False
 
     @property
     def digest(self) -> str | None:
         """Return the digest that the node plugin delivers, None if it delivers nothing."""
-        if isinstance(self.artifact.spec.source, CachedSource):
+        if isinstance(self.artifact.spec.source, CachedSource) and not self.by_engine:
             return self.artifact.status.digest
         return None
 
@@ -70,7 +74,7 @@ class MountedArtifact:
                 return str(PurePosixPath(claim, path))
             case ImageSource(reference=reference):
                 return reference
-        return self.digest or ""
+        return self.artifact.status.digest or ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,12 +143,13 @@ def models_of(pod: Mapping[str, Any]) -> dict[str, str]:
 
 
 def has_other_model(models: Mapping[str, str], template: Json, use: MountedArtifact) -> bool:
-    """Return whether a Pod with these `models_of` mounts other files than an artifact has now.
+    """Return whether a Pod with these `models_of` uses other files than an artifact has now.
 
-    A volume that the Pod's template declares is the user's, and a new Pod would have it again.
+    If the template has a volume with the name of ours, no new Pod could mount the artifact.
     """
     declared = [one.get("name") for one in template["spec"].get("volumes") or ()]
-    return use.name not in declared and models.get(use.name, use.identity) != use.identity
+    is_usable = use.by_engine or use.name not in declared
+    return is_usable and models.get(use.name, use.identity) != use.identity
 
 
 def render(
@@ -165,13 +170,14 @@ def render(
         owner: controls the Pod.
         name: the Pod's name.
         template: a Pod template without a `template_problem`.
-        uses: the artifacts to mount.
+        uses: the artifacts. One that the engine downloads is only named in the annotation.
         hostnames: the hosts to prefer, by digest.
     """
     given = template.get("metadata") or {}
     annotations = dict(given.get("annotations") or {})
     models = {use.name: use.identity for use in uses}
     annotations[MODELS_ANNOTATION] = msgspec.json.encode(models).decode()
+    uses = [use for use in uses if not use.by_engine]
     spec = copy.deepcopy(template.get("spec") or {})
     spec["volumes"] = [
         *(spec.get("volumes") or ()),

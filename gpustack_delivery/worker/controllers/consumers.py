@@ -165,7 +165,7 @@ class Consumers(Reconciler):
                     self._warn(plan.owner, _OTHER_MODEL, _MIXED.format(each.artifact_name))
                     requeue = _REMIND_SECONDS
                 continue
-            use = MountedArtifact(each.name, each.mount_path, artifact)
+            use = self._use(plan, each, artifact)
             outdated = [
                 pod
                 for pod in kept
@@ -197,16 +197,9 @@ class Consumers(Reconciler):
                 yield pod
 
     def _mounts(self, plan: _Plan) -> list[MountedArtifact] | None:
-        """Return the artifacts that a new Pod mounts, or None while one is missing or unresolved.
-
-        Under Engine delivery, a ModelDeployment mounts nothing for a model hub's artifact, because
-        the inference engine downloads the model itself.
-
-        Rule: NS-MNT-01.
-        """
+        """Return the artifacts that a new Pod uses, or None while one is missing or unresolved."""
         namespace = plan.owner.metadata.namespace
         found = []
-        by_node = self._settings.values()[DELIVERY_MODE.name] == NODE_DELIVERY
         for each in plan.volumes:
             name = each.artifact_name
             artifact = self._informers.artifacts.get(name, namespace)
@@ -220,11 +213,22 @@ class Consumers(Reconciler):
                     message = f"Pods wait for the ModelArtifact {name}: {resolved.message}"
                     self._warn(plan.owner, "ArtifactNotResolved", message)
                 return None
-            by_engine = plan.is_deployment and not by_node
-            source = artifact.spec.source
-            if not (by_engine and isinstance(source, RemoteSource) and source.kind.is_model_hub):
-                found.append(MountedArtifact(each.name, each.mount_path, artifact))
+            found.append(self._use(plan, each, artifact))
         return found
+
+    def _use(self, plan: _Plan, volume: ModelVolume, artifact: ModelArtifact) -> MountedArtifact:
+        """Return how a new Pod gets an artifact's files.
+
+        Under Engine delivery, a ModelDeployment mounts nothing for a model hub's artifact, because
+        the inference engine downloads the model itself.
+
+        Rule: NS-MNT-01.
+        """
+        by_node = self._settings.values()[DELIVERY_MODE.name] == NODE_DELIVERY
+        source = artifact.spec.source
+        of_hub = isinstance(source, RemoteSource) and source.kind.is_model_hub
+        by_engine = plan.is_deployment and of_hub and not by_node
+        return MountedArtifact(volume.name, volume.mount_path, artifact, by_engine)
 
     def _hostnames(self, mounts: Sequence[MountedArtifact]) -> dict[str, list[str]]:
         """Return, by digest, the host names of nodes that hold each model, for node affinity."""

@@ -32,13 +32,17 @@ def test_a_deployment_keeps_one_pod_per_replica_once_its_artifact_resolves():
         installation.until(lambda: not pods(), "no Pods")
 
 
-@pytest.mark.parametrize("how", ["another artifact", "the same name"])
-def test_a_deployment_replaces_the_pods_of_its_earlier_model_and_says_so(how):
-    template = {"spec": {"containers": [{"name": "main", "image": "x"}]}}
+@pytest.mark.parametrize(
+    ("how", "delivery"),
+    [("another artifact", "Node"), ("the same name", "Node"), ("another artifact", "Engine")],
+)
+def test_a_deployment_replaces_the_pods_of_its_earlier_model_and_says_so(how, delivery):
+    own = [{"name": "model", "emptyDir": {}}] if delivery == "Engine" else []
+    template = {"spec": {"containers": [{"name": "main", "image": "x"}], "volumes": own}}
     role = {"name": "serve", "replicas": 2, "template": template}
     spec = {"model": {"artifactRef": {"name": "model"}}, "roles": [role]}
     body = {"apiVersion": API, "kind": "ModelDeployment", "metadata": {"name": "d"}, "spec": spec}
-    with installed() as installation:
+    with installed(settings={"model-artifact-delivery-mode": delivery}) as installation:
         client = installation.cluster.client
         installation.embedded.start_plugin(installation.cluster.add_node("node-a"))
         installation.hub.add_repository("acme/next", {"config.json": b"[]"})
