@@ -17,6 +17,7 @@ import hashlib
 import logging
 import os
 import stat
+import unicodedata
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -163,6 +164,11 @@ def make_folders(path: Path) -> None:
         with suppress(FileExistsError):  # made by another thread
             folder.mkdir(FOLDER_MODE)
         _set_folder_mode(folder)
+
+
+def folded(path: str) -> str:
+    """Return a text that is equal for the paths that some filesystems take for one."""
+    return unicodedata.normalize("NFD", path).casefold()
 
 
 def missing_folders(path: Path) -> list[Path]:

@@ -5,7 +5,8 @@ the new model lacks. Only such a file is ever deleted. An earlier pull that shar
 new one, and no folder with weights, has no leftovers: the two are parts of one whole.
 
 Any other file may be the user's. If loaders would take it for the model's weights, `pull` writes
-nothing. A pull with nothing to write only warns, since it cannot make the folder worse.
+nothing. That is known by the file's name, or because the model's weights have had another name in
+this folder. A pull with nothing to write only warns, unless such a file is certain to be preferred.
 """
 
 import posixpath
@@ -19,18 +20,20 @@ from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.errors import ConfigurationError
-from gpustack_delivery.host.paths import exists, glob, is_dir, is_symlink
+from gpustack_delivery.host.paths import exists, glob, is_dir, is_symlink, lexists
 from gpustack_delivery.ports import Disk
-from gpustack_delivery.store.files import missing_folders
+from gpustack_delivery.store.files import folded, missing_folders
 from gpustack_delivery.store.media.pull_records import Pulled, read_pulls, record_of, save_pull
 
 _SAFE: Final = ".safetensors"
 _WEIGHTS: Final = (_SAFE, ".bin", ".pt", ".pth", ".ckpt", ".gguf", ".onnx", ".h5", ".msgpack")
-# The names that transformers, diffusers, PEFT and vLLM look for when they are given a folder.
+# The names that transformers, diffusers, PEFT and vLLM look for when they are given a folder. A
+# variant, such as `fp16`, is part of the name.
 _LOADED: Final = re.compile(
     r"((diffusion_)?(pytorch_)?model|adapter_model|consolidated|.*-\d+-of-\d+)"
-    r"\.(safetensors|bin)(\.index\.json)?"
+    r"(\.\w+)?\.(safetensors|bin)(\.index(\.\w+)?\.json)?"
 )
+_INDEX: Final = ".index.json"
 _ADAPTER: Final = "adapter_model."
 _SHOWN: Final = 3
 
@@ -56,17 +59,19 @@ class Leftovers:
         """Return the paths to delete before these files are written.
 
         Raises:
-            ConfigurationError: files are coming, and there is a `conflict`.
+            ConfigurationError: there is a `conflict`, and files are coming or the model is hidden.
         """
-        if coming and (conflict := self.conflict()):
-            raise ConfigurationError(conflict)
         own, of_others = self._by_owner()
-        return own | of_others if self.overwrite else own
+        going = own | of_others if self.overwrite else own
+        is_hidden = any(map(self._hides_model, self._rivals() - going))
+        if (coming or is_hidden) and (conflict := self.conflict()):
+            raise ConfigurationError(conflict)
+        return going
 
     def conflict(self) -> str | None:
         """Return a message about the files that should not stay and may not be deleted, or None."""
         own, of_others = self._by_owner()
-        if rivals := set(self._rivals()) - own - of_others:
+        if rivals := self._rivals() - own - of_others:
             return (
                 f"{self.folder} has {_some(rivals)}, which loaders may take for this model's "
                 "weights, and which may be yours: move that away, or name an empty folder"
@@ -135,28 +140,61 @@ class Leftovers:
 
     @cached_property
     def _by_folded_path(self) -> dict[str, Path]:
-        return {path.casefold(): self.folder / path for path in self.manifest.by_path}
+        return {folded(path): self.folder / path for path in self.manifest.by_path}
 
     def _is_extra(self, path: str) -> bool:
         """Return False if the filesystem takes a path for one of the model's, as macOS may."""
-        twin = self._by_folded_path.get(path.casefold())
+        twin = self._by_folded_path.get(folded(path))
         return not (twin and exists(twin) and twin.samefile(self.folder / path))
 
-    def _rivals(self) -> Iterator[str]:
-        """Yield the files beside the model's weights that loaders may prefer to them."""
+    def _rivals(self) -> set[str]:
+        """Return the files that are not the model's, and that loaders may take for its weights."""
         weights = [path for path in self.manifest.by_path if path.endswith(_WEIGHTS)]
+        found = {*self._preferred(weights), *self._predecessors(weights)}
+        others = found - self.manifest.by_path.keys()
+        return {path for path in others if not self.left_out(path) and self._is_extra(path)}
+
+    def _preferred(self, weights: Collection[str]) -> Iterator[str]:
+        """Yield the files beside the model's weights that loaders look for by name."""
         roles = set(map(_role, weights))
         safe = {_role(path) for path in weights if path.endswith(_SAFE)}
-        for above in {posixpath.dirname(path) for path in weights}:
+        for path in self._beside(weights):
+            name = posixpath.basename(path)
+            # Loaders prefer safetensors to pickles.
+            is_first = _SAFE in name or _role(path) not in safe
+            if is_first and _LOADED.fullmatch(name) and _role(path) in roles:
+                yield path
+
+    def _predecessors(self, weights: Collection[str]) -> Iterator[str]:
+        """Yield the weights of an earlier revision, whatever their names, if ours have new names.
+
+        A folder had an earlier revision if it has one of the model's paths. Records say which other
+        files belong to that. Without one, as after release 0.6.0, any may.
+        """
+        there = {path for path in self.manifest.by_path if lexists(self.folder / path)}
+        replaced = {(_role(path), _format(path)) for path in there}
+        renamed = {_format(one) for one in weights if (_role(one), _format(one)) not in replaced}
+        if not renamed:
+            return
+        asked = (pulled.asked for pulled in read_pulls(self.folder).values())
+        earlier = {path for paths in asked if paths & there for path in paths}
+        if there - earlier:
+            earlier.update(self._beside(self.manifest.by_path))
+        for path in earlier:
+            if _format(path) in renamed and lexists(self.folder / path):
+                yield path
+
+    def _hides_model(self, rival: str) -> bool:
+        """Return whether a rival is the model's shards as one file, or an index of its one file."""
+        return not self.manifest.by_path.keys().isdisjoint(
+            (rival + _INDEX, rival.removesuffix(_INDEX))
+        )
+
+    def _beside(self, paths: Collection[str]) -> Iterator[str]:
+        """Yield all that is in the same folders as these paths."""
+        for above in set(map(posixpath.dirname, paths)):
             for file in glob(self.folder / above, "*"):
-                path = posixpath.join(above, file.name)
-                if path in self.manifest.by_path or not _LOADED.fullmatch(file.name):
-                    continue
-                if _role(path) not in roles or self.left_out(path):
-                    continue
-                # Loaders prefer safetensors to pickles.
-                if (_SAFE in file.name or _role(path) not in safe) and self._is_extra(path):
-                    yield path
+                yield posixpath.join(above, file.name)
 
     def _delete(self, path: str, disk: Disk) -> None:
         (self.folder / path).unlink(missing_ok=True)
@@ -166,6 +204,11 @@ class Leftovers:
                 above.rmdir()
                 above = above.parent
         disk.sync_directory(above)
+
+
+def _format(path: str) -> tuple[str, bool]:
+    """Return the ending of some weights, and whether they are an adapter."""
+    return posixpath.splitext(path)[1], _role(path)[1]
 
 
 def _role(path: str) -> tuple[str, bool]:

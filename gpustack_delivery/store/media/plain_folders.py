@@ -17,7 +17,6 @@ import re
 import shutil
 import stat
 import tempfile
-import unicodedata
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -34,7 +33,7 @@ from gpustack_delivery.host.platforms import UNSUPPORTED
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.store.checks.comparing import compare
-from gpustack_delivery.store.files import missing_folders, set_mode, try_delete_tree
+from gpustack_delivery.store.files import folded, missing_folders, set_mode, try_delete_tree
 from gpustack_delivery.store.ingest import Ingest
 from gpustack_delivery.store.layout import hex_of
 from gpustack_delivery.store.markers import encode_listing, read_listing
@@ -315,8 +314,7 @@ def _check_distinct_names(folder: Path, manifest: Manifest) -> None:
     """
     first_by_key: dict[str, str] = {}
     for entry in manifest.entries:
-        key = unicodedata.normalize("NFD", entry.path).casefold()
-        first = first_by_key.setdefault(key, entry.path)
+        first = first_by_key.setdefault(folded(entry.path), entry.path)
         if first != entry.path and _are_same_name(folder, first, entry.path):
             raise ConfigurationError(
                 f"the filesystem of {folder} takes {first!r} and {entry.path!r} for the same name: "

@@ -91,6 +91,81 @@ def test_weights_that_may_be_the_users_stop_the_pull(repository, capsys, why):
     assert pull() == 0
 
 
+def as_release_0_6():
+    """Reduce the records to what that release saved, which is nothing for a branch."""
+    for record in records():
+        saved = json.loads(record.read_text())
+        record.unlink()
+        if "digest" in saved:
+            record.write_text(json.dumps({k: saved[k] for k in ("digest", "entries", "revision")}))
+
+
+@pytest.mark.parametrize("pinned", [False, True])
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (["gptq_model-4bit.safetensors"], ["model.safetensors"]),
+        (["m-q4.gguf"], ["m-Q4_K_M.gguf"]),
+        (["model.safetensors"], ["transformer/model.safetensors"]),
+        (["model.safetensors", "model.fp16.safetensors"], ["model.safetensors", "new.txt"]),
+    ],
+)
+def test_unrecorded_weights_of_any_name_stop_the_next_revision(hub, capsys, pinned, old, new):  # noqa: F811
+    repository = hub.add_repository("acme/m", OLD)
+
+    def pull_next(names):
+        commit = repository.commit({"config.json": b"{}"} | dict.fromkeys(names, b"weights"))
+        return pull("--overwrite", source=f"acme/m@{commit}" if pinned else "acme/m")
+
+    assert pull_next(old) == 0
+    as_release_0_6()
+    before = files()
+    assert pull_next(new) == 2
+    assert f"has {old[-1]!r}, which loaders may take" in capsys.readouterr().err
+    assert files() == before
+    Path("out", old[-1]).unlink()
+    assert pull_next(new) == 0
+
+
+def test_the_users_weights_stop_no_pull_that_cannot_be_their_successor(hub):  # noqa: F811
+    mine = {"lora.safetensors": b"mine", "converted.gguf": b"mine"}
+    Path("out").mkdir()
+    for name, content in mine.items():
+        Path("out", name).write_bytes(content)
+    repository = hub.add_repository("acme/m", OLD)
+    assert pull() == 0
+    as_release_0_6()
+    retrained = OLD | {"model.safetensors": b"new"}
+    repository.commit(retrained)
+    assert pull("--overwrite") == 0
+    assert files() == retrained | mine
+
+
+@pytest.mark.parametrize("hiding", ["model.safetensors", "model.safetensors.index.json"])
+def test_a_complete_folder_fails_while_earlier_weights_hide_the_model(hub, capsys, hiding):  # noqa: F811
+    """Release 0.6.0 left such folders."""
+    sharded = NEW | {"model.safetensors.index.json": b"{}"}
+    hub.add_repository("acme/m", OLD if hiding in sharded else sharded)
+    assert pull() == 0
+    as_release_0_6()
+    Path("out", hiding).write_bytes(b"earlier")
+    assert pull("--overwrite") == 2
+    assert f"has {hiding!r}, which loaders may take" in capsys.readouterr().err
+    Path("out", hiding).unlink()
+    assert pull() == 0
+
+
+@pytest.mark.parametrize(("old", "new"), [("a.txt", "A.txt"), ("\u00e9.txt", "e\u0301.txt")])
+def test_another_spelling_of_a_models_file_is_no_leftover(hub, old, new):  # noqa: F811
+    """A hard link stands in for a filesystem that takes both names for one."""
+    repository = hub.add_repository("acme/m", {old: b"same"})
+    assert pull() == 0
+    Path("out", new).hardlink_to(Path("out", old))
+    repository.commit({new: b"same"})
+    assert pull() == 0
+    assert Path("out", old).exists()
+
+
 def test_a_file_that_the_user_changes_during_the_download_stays(repository, monkeypatch):
     edit = Path("out/extra/chat.jinja").write_bytes
     monkeypatch.setattr(plain_folders, "_check_space", lambda *_: edit(b"mine"))
@@ -119,9 +194,7 @@ def test_a_record_of_release_0_6_makes_no_file_deletable(hub):  # noqa: F811
     """It also lists the files that were in the folder before."""
     repository = hub.add_repository("acme/m", OLD)
     assert pull(source=f"acme/m@{repository.commit(OLD)}") == 0
-    (record,) = records()
-    saved = json.loads(record.read_text())
-    record.write_text(json.dumps({key: saved[key] for key in ("digest", "entries", "revision")}))
+    as_release_0_6()
     assert pull("--overwrite", source=f"acme/m@{repository.commit(NEW)}") == 2
     assert pull("--overwrite", "--allow", "*.json") == 0
     assert files() == OLD
