@@ -22,8 +22,9 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Final
 
-from gpustack_delivery.errors import ConfigurationError
-from gpustack_delivery.store.files import FILE_MODE, make_folders
+from gpustack_delivery.errors import ConfigurationError, HostError
+from gpustack_delivery.host.paths import exists
+from gpustack_delivery.store.files import FILE_MODE, folded, make_folders, open_nofollow
 
 LISTING: Final = "manifest.json"
 LISTING_BYTES: Final = 64 << 20
@@ -32,31 +33,70 @@ PIPE: Final = "-"
 _COMPRESSED: Final = (".gz", ".tgz", ".bz2", ".xz", ".zst", ".zip", ".7z", ".rar")
 
 AddFile = Callable[[str, int, IO[bytes]], None]
-"""Adds a file to an export, given its name, its size, and its content, which is read to its end."""
+"""Adds a file to an export, given its name, its size, and its content, which is read to its end.
+
+A folder may rewind the content once.
+"""
 Members = Generator[tuple[str, int, IO[bytes]]]
 """The name, size and content of each file of an export. Read the content before advancing."""
 
 
-def _add_to_folder(folder: Path, name: str, _size_bytes: int, content: IO[bytes]) -> None:
+def _add_to_folder(
+    folder: Path, added: dict[str, str], name: str, _size_bytes: int, content: IO[bytes]
+) -> None:
     path = folder / name
+    first = added.setdefault(folded(name), name)
+    if first != name and exists(path) and path.samefile(folder / first):
+        raise ConfigurationError(
+            f"the filesystem of {folder} takes {first!r} and {name!r} for the same name: "
+            "export to NAME.tar"
+        )
+    if _has_content(path, content):  # an earlier run has finished this file
+        return
+    content.seek(0)
     make_folders(path.parent)
     # The temporary file is outside `tree`, because a model may have a file of any name.
     with _replacing(path, folder / Path(name).parts[0] / ".unfinished") as file:
         shutil.copyfileobj(content, file, COPY_BYTES)
 
 
+def _has_content(path: Path, content: IO[bytes]) -> bool:
+    """Return whether a file has exactly this content, and is on its disk."""
+    with suppress(OSError), open(path, "rb", opener=lambda *_: open_nofollow(path)) as file:
+        while piece := content.read(COPY_BYTES):
+            if file.read(len(piece)) != piece:
+                return False
+        os.fsync(file.fileno())
+        return not file.read(1)
+    return False
+
+
 @contextmanager
 def _replacing(path: Path, temporary: Path) -> Iterator[IO[bytes]]:
-    """Yield a file that replaces `path` when it is complete, and is deleted otherwise."""
+    """Yield a file that replaces `path` when it is complete, and is deleted otherwise.
+
+    An export may outlive its `kubectl exec`, and then runs beside the repeated command. So they
+    never write to one file: the later takes the temporary name, and the earlier fails.
+    """
+    temporary.unlink(missing_ok=True)
+    is_ours = False
     try:
-        with temporary.open("wb") as file:
-            yield file
-            file.flush()
-            os.fsync(file.fileno())
+        with temporary.open("xb") as file:
+            try:
+                yield file
+                file.flush()
+                os.fsync(file.fileno())
+            finally:
+                with suppress(OSError):
+                    is_ours = os.path.samestat(os.fstat(file.fileno()), temporary.lstat())
+        if not is_ours:
+            raise HostError(f"another export is writing {path}")
         temporary.replace(path)
-    finally:
-        with suppress(OSError):
-            temporary.unlink()
+    except BaseException:
+        if is_ours:
+            with suppress(OSError):
+                temporary.unlink()
+        raise
 
 
 def _add_to_tar(archive: tarfile.TarFile, name: str, size_bytes: int, content: IO[bytes]) -> None:
@@ -104,4 +144,4 @@ def write_medium(destination: str) -> Iterator[AddFile]:
             raise ConfigurationError(
                 f"{destination} is not a folder: name one, or NAME.tar for an archive"
             ) from None
-        yield partial(_add_to_folder, Path(destination))
+        yield partial(_add_to_folder, Path(destination), {})

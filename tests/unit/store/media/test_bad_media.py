@@ -2,6 +2,7 @@
 
 import errno
 import fcntl
+import io
 import os
 import resource
 import shutil
@@ -9,7 +10,7 @@ import tarfile
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -25,6 +26,7 @@ from gpustack_delivery.store import partials
 from gpustack_delivery.store.files import try_lock
 from gpustack_delivery.store.incoming.file import Piece
 from gpustack_delivery.store.layout import LAYOUT, hex_of
+from gpustack_delivery.store.media.format import _replacing, write_medium
 from gpustack_delivery.store.owner.handler import Handler
 from gpustack_delivery.store.trees import Trees
 from tests.unit.node.fake_hub import manifest_of
@@ -234,6 +236,61 @@ def test_an_export_keeps_the_good_copy_of_a_damaged_file(
     assert run("export", node.cache, tmp_path / medium) == 1
     assert "'a' is damaged" in capsys.readouterr().err
     assert read_files(tmp_path) == before
+
+
+@pytest.mark.parametrize("defect", ["missing", "longer", "shorter", "last byte", "a link"])
+def test_a_repeated_export_writes_only_what_is_not_right(
+    node: NodeHarness, tmp_path: Path, defect: str
+) -> None:
+    files = {"finished": b"0" * SIZE, "weights": b"1" * SIZE}
+    digest = node.start_with_mount(files)
+    assert run("export", node.cache, tmp_path / "m") == 0
+    tree = tmp_path / "m" / hex_of(digest) / "tree"
+    (tmp_path / "first").hardlink_to(tree / "finished")
+    (tree / "weights").unlink()
+    ends = {"longer": b"11", "shorter": b"", "last byte": b"2"}
+    if defect == "a link":
+        (tree / "weights").symlink_to(node.tree(digest) / "weights")
+    elif defect in ends:
+        (tree / "weights").write_bytes(b"1" * (SIZE - 1) + ends[defect])
+    assert run("export", node.cache, tmp_path / "m") == 0
+    assert read_files(tree) == files
+    assert not (tree / "weights").is_symlink()
+    assert (tree / "finished").samefile(tmp_path / "first")
+
+
+@pytest.mark.parametrize("medium", ["folder", "m.tar"])
+def test_of_two_exports_to_one_place_the_later_succeeds(tmp_path: Path, medium: str) -> None:
+    """The earlier one must not rename the later one's unfinished file into place."""
+    target = tmp_path / medium
+    path = target if medium == "m.tar" else target / "model/file"
+    temporary = tmp_path / ("m.tar.unfinished" if medium == "m.tar" else "folder/model/.unfinished")
+
+    with ExitStack() as later:
+
+        class Overtaken(io.BytesIO):
+            def read(self, size: int | None = -1) -> bytes:
+                if not self.tell():
+                    later.enter_context(_replacing(path, temporary)).write(b"later")
+                return super().read(size)
+
+        with pytest.raises(HostError, match="another export"), write_medium(str(target)) as add:
+            add("model/file", 7, Overtaken(b"earlier"))
+        assert not path.exists()
+    assert path.read_bytes() == b"later"
+
+
+def test_an_export_fails_if_its_disk_takes_two_files_for_one(
+    node: NodeHarness, tmp_path: Path, capsys: Capture
+) -> None:
+    """A hard link stands in for a filesystem that ignores case, such as exFAT."""
+    digest = node.start_with_mount({"README.md": b"1", "readme.md": b"2"})
+    assert run("export", node.cache, tmp_path) == 0
+    tree = tmp_path / hex_of(digest) / "tree"
+    (tree / "readme.md").unlink()
+    (tree / "readme.md").hardlink_to(tree / "README.md")
+    assert run("export", node.cache, tmp_path) == 2
+    assert "for the same name: export to NAME.tar" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("index", "named", "status"), [(0, False, 1), (1, True, 1), (1, False, 0)])
