@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Container, Set
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from gpustack_delivery.decisions.node.capacity import KUBELET_DIR, fits
 from gpustack_delivery.decisions.node.reporting import format_size
@@ -35,6 +36,7 @@ class Handler:
         changed: is called when the node's status may be out of date. It must not block.
         reserve: reserves room for an import under the node's watermarks, or raises `HostError`.
             It returns False if no plugin knows them.
+        kubelet: kubelet's directory, whose filesystem an import must not fill even then.
     """
 
     cache: NodeCache
@@ -42,6 +44,7 @@ class Handler:
     pins: Callable[[], Container[str] | None]
     changed: Callable[[], None] = lambda: None
     reserve: Callable[[str, Room], bool] = lambda _digest, _room: False
+    kubelet: Path = KUBELET_DIR
 
     def handle(self, request: Request) -> Reply:
         """Carry out a request.
@@ -95,7 +98,7 @@ class Handler:
     def _make_room(self, room: Room) -> None:
         """Without the node's watermarks, keep an import below kubelet's default thresholds."""
         path, disk = self.cache.root.path, self.cache.workers.disk
-        limit = limit_without_spec(disk, KUBELET_DIR, path)
+        limit = limit_without_spec(disk, self.kubelet, path)
 
         def has_room() -> bool:
             return fits(disk.usage(path), room.missing_bytes, limit)

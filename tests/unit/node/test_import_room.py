@@ -5,7 +5,6 @@ import pytest
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.decisions.node.room import Room
 from gpustack_delivery.store.files import shared_lock
-from gpustack_delivery.store.owner import handler
 from gpustack_delivery.store.owner.client import OwnerClient
 from gpustack_delivery.store.owner.requests import MakeRoom
 from spec_tests.waiting import eventually
@@ -67,10 +66,9 @@ def test_a_download_cannot_take_the_room_of_a_running_import(node):
     node.advance_until(lambda: node.publish(wanted, name="wanted")[0] == "OK")
 
 
-def test_without_a_configuration_an_import_stays_below_kubelets_defaults(
-    node, importing, monkeypatch, capsys
-):
-    monkeypatch.setattr(handler, "KUBELET_DIR", node.cache)
+def test_without_a_configuration_an_import_stays_below_kubelets_defaults(node, importing, capsys):
+    """The node's kubelet has a directory of its own, as under k0s or MicroK8s."""
+    node.disk.devices[node.kubelet] = node.disk.device(node.cache)
     node.configure(generation=2, watermarks={"highPercent": 1, "lowPercent": 2})
     eventually(lambda: node.plugin._configuration.problem, "the invalid spec")
     node.disk.measure = lambda: 55 * KIB
