@@ -13,8 +13,9 @@ from tests.unit.installed.test_digest_access import MODEL_SCOPE, create
 
 
 @pytest.fixture
-def env():
+def env(request):
     settings = {"model-artifact-modelscope-endpoint": f"http://127.0.0.1:{free_port()}"}
+    settings |= getattr(request, "param", {})
     with installed({"modelManager": {"port": free_port()}}, settings=settings) as made:
         for name in ("node-a", "node-b"):
             made.embedded.start_plugin(made.cluster.add_node(name))
@@ -81,6 +82,20 @@ def test_a_peers_copy_takes_over_when_the_importing_node_is_gone(env, digest):
     assert env.mounted("reader", "named", "team-a", node="node-a") == FILES
     until_kept_on(env, "node-b")
     env.embedded._plugins[1].stop()
+    env.cluster.client.delete("v1", "Node", "node-b")
+    until_kept_on(env, "node-a")
+
+
+@pytest.mark.parametrize("env", [{"model-store-trust-expected-digest": "true"}], indirect=True)
+def test_without_a_grant_a_peer_takes_over_from_a_node_that_vanishes(env, digest):
+    """Nothing but that node's own object says that the model was imported."""
+    spec = {"source": MODEL_SCOPE, "expectedDigest": digest}
+    create(env, "ModelArtifact", "named", "team-a", spec=spec)
+    env.resolved("named", "team-a")
+    assert env.mounted("reader", "named", "team-a", node="node-a") == FILES
+    until_kept_on(env, "node-b")
+    env.embedded._plugins[1].stop()
+    env.cluster.client.delete(API, "NodeModelStore", "node-b")
     env.cluster.client.delete("v1", "Node", "node-b")
     until_kept_on(env, "node-a")
 

@@ -32,6 +32,7 @@ class KeptCopies(Reconciler):
         self._grants = KeyIndex[ModelGrant, str](lambda _, grant: [grant.spec.manifest_digest])
         self._keeping = KeyIndex[NodeModelStore, str](lambda _, store: store.spec.kept)
         self._importing = KeyIndex(_imported)
+        self._needed: set[str] = set()  # outlasts the object of a keeper that is deleted
         informers = context.informers
         informers.artifacts.subscribe(self._artifact_changed)
         informers.grants.subscribe(self._updating(self._grants.changed))
@@ -60,12 +61,18 @@ class KeptCopies(Reconciler):
 
     def _is_import(self, digest: str) -> bool:
         """Return whether a digest was imported. The node that imported it may be gone."""
-        return any(index.keys(digest) for index in (self._importing, self._keeping, self._grants))
+        indexes = self._importing, self._keeping, self._grants
+        return digest in self._needed or any(index.keys(digest) for index in indexes)
 
     def _reconcile(self, key: Key) -> None:
         _, digest = key
         current = {node for _, node in self._keeping.keys(digest)}
-        wanted = keepers(self._holders(digest), current) if self._is_needed(digest) else set()
+        if self._is_needed(digest):
+            self._needed.add(digest)
+            wanted = keepers(self._holders(digest), current)
+        else:
+            self._needed.discard(digest)
+            wanted = set()
         for node in (*(wanted - current), *(current - wanted)):  # never without a keeper
             store = self._informers.node_stores.get(node)
             if store is None:
