@@ -6,12 +6,12 @@ that are missing, in this order. A repeated command thus finds what an interrupt
 
 import argparse
 import hashlib
-import json
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout, suppress
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -29,18 +29,24 @@ from gpustack_delivery.api_types.resources import (
     Resource,
 )
 from gpustack_delivery.api_types.selector import Selector, parse_selector
-from gpustack_delivery.api_types.sources import CachedSource
+from gpustack_delivery.api_types.sources import CachedSource, UploadedSource
 from gpustack_delivery.api_types.stores import ModelStore, ModelStoreBinding
 from gpustack_delivery.cli.cluster_flags import add_cluster_arguments
-from gpustack_delivery.cli.doctor.objects import ClusterObjects, stored
+from gpustack_delivery.cli.fleet.budgets import (
+    advice,
+    granted_quota,
+    needed_bytes,
+    prefetched_copies,
+    quota_advice,
+    require_quota,
+)
 from gpustack_delivery.cli.fleet.session import add_dry_run, note, session
-from gpustack_delivery.cli.shell import command
 from gpustack_delivery.cli.volume import find_mountable
 from gpustack_delivery.cli.wait import duration, follow
 from gpustack_delivery.cli.wait.observing import NamedObject, Poller, kind_named
 from gpustack_delivery.decisions.addresses import require_object_name
-from gpustack_delivery.decisions.inventory import by_model
 from gpustack_delivery.decisions.node.configuration import winner
+from gpustack_delivery.decisions.prefetches import allotment
 from gpustack_delivery.decisions.prefetches.admission import OVER_BUDGET, PIN_NOT_ALLOWED
 from gpustack_delivery.decisions.readiness import Readiness, Stage, of_prefetch
 from gpustack_delivery.errors import ConfigurationError, DeliveryError, ForbiddenError, KubeError
@@ -54,9 +60,10 @@ EXAMPLES: Final = """\
   gpustack-delivery warm qwen -n team-a -l pool=gpu --pin --quota 2Ti
   gpustack-delivery warm qwen -n team-a -l pool=gpu --dry-run -o yaml > warm.yaml  # for git
 """
-_GIB: Final = 1 << 30
 _OWN_NAME: Final = re.compile(r"warm-[0-9a-f]{8}$")
 """How the names end of the stores and bindings that this command creates."""
+
+type _Judge = Callable[[ModelPrefetch], Readiness]
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,17 +118,24 @@ def run(args: argparse.Namespace, clock: Clock | None = None) -> int:
     deadline = clock.monotonic() + args.timeout
     with session(args) as (kube, namespace), redirect_stdout(sys.stderr):
 
-        def wait_for(kind: Resource, name: str) -> None:
+        def wait_for(
+            kind: Resource, name: str, nodes: int = 0, judge: _Judge = of_prefetch
+        ) -> None:
             named = [NamedObject(kind, name)]
-            follow(Poller(kube, namespace, named, "", 0, judge_prefetch=_judge), clock, deadline)
+            follow(Poller(kube, namespace, named, "", nodes, judge_prefetch=judge), clock, deadline)
 
-        if not args.dry_run and not _cacheable(kube, namespace, args.artifact).status.is_resolved:
+        artifact = _cacheable(kube, namespace, args.artifact) if not args.dry_run else None
+        if artifact and isinstance(artifact.spec.source, UploadedSource) and not args.no_wait:
+            if not artifact.status.nodes.ready:  # only a node's report gives its size
+                wait_for(MODEL_ARTIFACTS, args.artifact, nodes=1)
+        elif artifact and not artifact.status.is_resolved:
             wait_for(MODEL_ARTIFACTS, args.artifact)
         plan = _plan(kube, namespace, args)
         _apply(kube, namespace, plan, args)
         objects = _own_objects(kube, plan) if args.output else []
         if not (args.dry_run or args.no_wait):
-            wait_for(MODEL_PREFETCHES, plan.prefetch["metadata"]["name"])
+            name = plan.prefetch["metadata"]["name"]
+            wait_for(MODEL_PREFETCHES, name, judge=partial(_judge, kube, plan, args))
     if args.output:
         write_data({"apiVersion": "v1", "kind": "List", "items": objects}, args.output)
     return 0
@@ -136,15 +150,24 @@ def _cacheable(kube: Kube, namespace: str, name: str) -> ModelArtifact:
     return artifact
 
 
-def _judge(prefetch: ModelPrefetch) -> Readiness:
-    """Give up once there is no node, or only nodes that are out of service remain."""
+def _judge(kube: Kube, plan: _Plan, args: argparse.Namespace, prefetch: ModelPrefetch) -> Readiness:
+    """Give up once only nodes remain that waiting will not warm, or if there is no node."""
     state = of_prefetch(prefetch)
     progressing = find(prefetch.status.conditions, PROGRESSING)
-    is_current = prefetch.status.observed_generation >= prefetch.metadata.generation
-    is_idle = progressing is not None and progressing.reason in {"NoTargets", "NodeUnavailable"}
-    if is_current and is_idle and state.stage is Stage.WAITING:
+    if progressing is None or prefetch.status.observed_generation < prefetch.metadata.generation:
+        return state
+    if progressing.reason in {"NoTargets", "NodeUnavailable"} and state.stage is Stage.WAITING:
         text = f"{state.text}; the prefetch stays, and warms each node that comes into service"
         return Readiness(Stage.FAILED, text)
+    # A new prefetch was admitted within its stores, even if the worker has yet to see those.
+    if progressing.reason == allotment.OUTSIDE_STORES and plan.is_reused:
+        return Readiness(Stage.FAILED, progressing.words)
+    if progressing.reason == allotment.OVER_BUDGET and plan.binding:
+        binding = ModelStoreBinding.from_wire(plan.binding)
+        namespace = prefetch.metadata.namespace
+        needed = needed_bytes(kube, namespace, prefetched_copies(kube, namespace))
+        if needed is None or needed > binding.spec.quota_bytes:  # or else it has just been raised
+            return Readiness(Stage.FAILED, f"{state.text}; {quota_advice(binding, needed, args)}")
     return state
 
 
@@ -159,21 +182,25 @@ def _plan(kube: Kube, namespace: str, args: argparse.Namespace) -> _Plan:
     parsed = map(ModelStoreBinding.from_wire, bodies.values())
     bindings = {one.metadata.name: one for one in parsed if not one.metadata.terminating}
     prefetches = _existing_prefetches(kube, namespace, args)
-    name = args.binding or min(prefetches.keys() & bindings.keys(), default=None)
+    # A node may have joined the pool outside the stores of an earlier prefetch's binding.
+    usable = {one for one in bindings if not pool or pool.is_within(bindings[one].spec.store_names)}
+    name = args.binding or min(prefetches.keys() & usable, default=None)
     name = name or _choose_binding(list(bindings.values()), pool, pin=args.pin)
-    key = hashlib.sha256(repr(selector).encode()).hexdigest()[:8]
+    key = _short_hash(repr(selector))
     missing: list[tuple[Resource, Json]] = []
     if name in bindings:
-        _require_quota([bindings[name]], args.quota)
+        require_quota([bindings[name]], args)
     elif name is None:
         if pool is None:
             raise DeliveryError(
                 f"{namespace} has no ModelStoreBinding: ask an administrator to run this command"
             )
+        quota = granted_quota(list(bindings.values()), args)
+        quota = quota or _first_quota(kube, namespace, args.artifact, pool)
         name = f"warm-{key}"
-        quota = _granted_quota(list(bindings.values()), args)
-        quota = quota or _needed_bytes(kube, namespace, args.artifact, pool)
         stores, missing = _stores_for(pool, name, args.selector)
+        if name in bodies:  # a binding's stores cannot change
+            name = f"warm-{_short_hash(repr((key, stores)))}"
         spec: Json = {"storeRefs": [{"name": store} for store in stores]}
         spec |= {"quota": {"bytes": format_binary(quota)}, "allowPinned": args.pin}
         missing.append(_object(MODEL_STORE_BINDINGS, name, namespace, spec))
@@ -181,11 +208,23 @@ def _plan(kube: Kube, namespace: str, args: argparse.Namespace) -> _Plan:
     spec = {"artifactRef": {"name": args.artifact}, "bindingRef": {"name": name}}
     spec |= {"placement": {"nodeSelector": args.selector}, "retention": {"pinned": args.pin}}
     # The name becomes a label's value, which has at most 63 characters.
-    suffix = hashlib.sha256(f"{args.artifact}/{name}/{key}".encode()).hexdigest()[:8]
+    suffix = _short_hash(f"{args.artifact}/{name}/{key}")
     _, new = _object(
         MODEL_PREFETCHES, f"{args.artifact[:54].rstrip('.-')}-{suffix}", namespace, spec
     )
     return _Plan(pool, missing, bodies.get(name), prefetches.get(name, new), name in prefetches)
+
+
+def _short_hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:8]
+
+
+def _first_quota(kube: Kube, namespace: str, name: str, pool: _Pool) -> int:
+    find_mountable(kube, namespace, name)
+    quota = needed_bytes(kube, namespace, {name: len(pool.nodes)})
+    if not quota:
+        raise ConfigurationError(f"neither its source nor a node has {name}, so give --quota")
+    return quota
 
 
 def _existing_prefetches(kube: Kube, namespace: str, args: argparse.Namespace) -> dict[str, Json]:
@@ -207,43 +246,6 @@ def _existing_prefetches(kube: Kube, namespace: str, args: argparse.Namespace) -
     return same
 
 
-def _granted_quota(bindings: Sequence[ModelStoreBinding], args: argparse.Namespace) -> int | None:
-    """Return a new binding's quota, or None if neither the user nor another binding gives one.
-
-    Its stores may come to share a node with any other binding's, so it grants no more than each.
-    """
-    _require_quota(bindings, args.quota)
-    for binding in bindings:
-        if args.pin and not binding.spec.allow_pinned:
-            raise ConfigurationError(
-                f"the binding {binding.metadata.name} does not set allowPinned, so a new one does "
-                f"not either; {_advice(binding, {'allowPinned': True})}"
-            )
-    return args.quota or min((one.spec.quota_bytes for one in bindings), default=None)
-
-
-def _require_quota(bindings: Sequence[ModelStoreBinding], quota: int | None) -> None:
-    for binding in bindings:
-        if quota and quota > binding.spec.quota_bytes:
-            raise ConfigurationError(
-                f"the binding {binding.metadata.name} has a budget of "
-                f"{format_binary(binding.spec.quota_bytes)}, which this command never enlarges; "
-                f"{_advice(binding, {'quota': {'bytes': format_binary(quota)}})}"
-            )
-
-
-def _advice(binding: ModelStoreBinding, spec: Json) -> str:
-    namespace, name = binding.metadata.key
-    patch = command(
-        "kubectl patch {} {} -n {} --type=merge -p {}",
-        stored(MODEL_STORE_BINDINGS),
-        name,
-        namespace,
-        json.dumps({"spec": spec}, separators=(",", ":")),
-    )
-    return f"an administrator can run: {patch}"
-
-
 def _apply(kube: Kube, namespace: str, plan: _Plan, args: argparse.Namespace) -> None:
     """Create the missing objects. If the binding refuses the prefetch, say how to widen it."""
     try:
@@ -257,13 +259,14 @@ def _apply(kube: Kube, namespace: str, plan: _Plan, args: argparse.Namespace) ->
         refusal = error.detail or str(error)
         binding = ModelStoreBinding.from_wire(plan.binding) if plan.binding else None
         if binding and PIN_NOT_ALLOWED in refusal:
-            refusal += f"; {_advice(binding, {'allowPinned': True})}"
+            refusal += f"; {advice(binding, {'allowPinned': True}, args)}"
         elif binding and OVER_BUDGET in refusal:
-            size = "SIZE"  # a tenant cannot count the nodes
+            needed = None  # a tenant cannot count the nodes
             if plan.pool:
-                needed = _needed_bytes(kube, namespace, args.artifact, plan.pool)
-                size = format_binary(binding.spec.quota_bytes + needed)
-            refusal += f"; {_advice(binding, {'quota': {'bytes': size}})}"
+                copies = prefetched_copies(kube, namespace)
+                copies[args.artifact] += 0 if plan.is_reused else len(plan.pool.nodes)
+                needed = needed_bytes(kube, namespace, copies)
+            refusal += f"; {quota_advice(binding, needed, args)}"
         elif isinstance(error, ForbiddenError):
             refusal += "; --dry-run -o yaml prints the objects for an administrator"
         raise DeliveryError(refusal) from None
@@ -354,16 +357,6 @@ def _stores_for(
         leading = len(last) - len(last.lstrip("z"))
         name = f"{'z' * (leading + 1)}-{name}"
     return [name], [_object(MODEL_STORES, name, "", {"nodeSelector": selector})]
-
-
-def _needed_bytes(kube: Kube, namespace: str, name: str, pool: _Pool) -> int:
-    """Return the size of a model on all nodes of a pool, rounded up to whole GiB."""
-    artifact = find_mountable(kube, namespace, name)
-    stores = list(ClusterObjects(kube).stores.values())
-    (model,) = by_model([artifact], stores, None, None, whole_cluster=False)
-    if not model.size_bytes:
-        raise ConfigurationError(f"neither its source nor a node has {name}, so give --quota")
-    return -(-model.size_bytes * len(pool.nodes) // _GIB) * _GIB
 
 
 def _object(kind: Resource, name: str, namespace: str, spec: Json) -> tuple[Resource, Json]:

@@ -3,6 +3,7 @@
 import json
 import shlex
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from random import Random
 
 import pytest
@@ -11,7 +12,7 @@ import yaml
 from gpustack_delivery.api_types.selector import Selector, parse_selector
 from gpustack_delivery.cli.commands import load
 from gpustack_delivery.errors import DeliveryError
-from tests.unit.cli.fleet.harness import NODES, killed
+from tests.unit.cli.fleet.harness import NODES, killed, model
 from tests.unit.cli.team import tenant
 from tests.unit.installed.installation import API
 
@@ -39,9 +40,9 @@ def warm(fleet, *flags, status=0):
     return fleet.run("warm", "tiny", "-n=team-a", "--no-wait", *flags, status=status)
 
 
-def followed(fleet, *flags):
+def followed(fleet, *flags, artifact="tiny"):
     command, parser = load("warm")
-    args = parser.read(["tiny", "-n=team-a", "--timeout=1h", *flags])
+    args = parser.read([artifact, "-n=team-a", "--timeout=1h", *flags])
     with ThreadPoolExecutor(1) as pool:
         status = pool.submit(command.run, args, fleet.env.clock)
         fleet.env.until(status.done, "the command ends")
@@ -56,6 +57,14 @@ def add(client, kind, name, **spec):
 def add_budget(client, node, quota):
     add(client, "ModelStore", "zone", nodeSelector={"matchLabels": {HOST: node}})
     add(client, "ModelStoreBinding", "zone", storeRefs=[{"name": "zone"}], quota={"bytes": quota})
+
+
+def follow_advice(client, refusal):
+    """Apply the patch that a refusal ends with, which has to name the cluster; return its spec."""
+    _, name, _, namespace, context, _, _, patch = shlex.split(refusal.partition("kubectl patch")[2])
+    assert context.startswith("--context=")
+    client.patch(API, "ModelStoreBinding", name, json.loads(patch), namespace=namespace)
+    return json.loads(patch)["spec"]
 
 
 def counts(client):
@@ -108,10 +117,54 @@ def test_a_new_binding_grants_no_more_than_any_other(fleet, client):
 @pytest.mark.parametrize("flags", [[], ["--pin"]])
 def test_the_patch_that_a_refusal_prints_lifts_it(fleet, client, flags):
     add_budget(client, "node-a", "1Gi" if flags else "1Ki")
-    refusal = warm(fleet, f"-l={HOST}=node-a", *flags, status=1).err
-    _, name, _, namespace, _, _, patch = shlex.split(refusal.partition("kubectl patch")[2])
-    client.patch(API, "ModelStoreBinding", name, json.loads(patch), namespace=namespace)
+    follow_advice(client, warm(fleet, f"-l={HOST}=node-a", *flags, status=1).err)
     warm(fleet, f"-l={HOST}=node-a", *flags)
+
+
+@pytest.fixture
+def label(client):
+    """Provide a function that adds nodes to the pool `grows`."""
+    labelled = partial(client.patch, "v1", "Node")
+    yield lambda node: labelled(node, {"metadata": {"labels": {"grows": "yes"}}})
+    for node in NODES:
+        labelled(node, {"metadata": {"labels": {"grows": None}}})
+
+
+def test_a_node_beyond_the_budget_ends_the_command_with_the_patch(fleet, client, label):
+    label("node-a")
+    assert followed(fleet, "-l=grows", "--quota=15Ki") == 0
+    label("node-b")
+    fleet.env.until(lambda: "OverBudget" in str(client.list(API, "ModelPrefetch")), "it is short")
+    with pytest.raises(DeliveryError, match="no room for the model on node-b") as refusal:
+        followed(fleet, "-l=grows")
+    assert follow_advice(client, str(refusal.value)) == {"quota": {"bytes": "1Gi"}}
+    assert followed(fleet, "-l=grows") == 0
+
+
+def test_a_node_outside_the_bindings_stores_is_not_passed_over(fleet, client, label):
+    add(client, "ModelStore", "zone", nodeSelector={"matchLabels": {HOST: "node-a"}})
+    label("node-a")
+    binding, _ = warm(fleet, "-l=grows", "-o=json").items
+    label("node-b")
+    fleet.env.until(lambda: "OutsideStores" in str(client.list(API, "ModelPrefetch")), "it shows")
+    with pytest.raises(DeliveryError, match="no ModelStore of the binding selects node-b"):
+        followed(fleet, "-l=grows", f"--binding={binding['metadata']['name']}")
+    for _ in range(2):
+        assert followed(fleet, "-l=grows") == 0
+        assert counts(client) == [2, 2, 2]
+    assert 2 in [one["status"].get("readyNodes") for one in client.list(API, "ModelPrefetch")]
+
+
+def test_an_uploaded_model_is_warmed_at_once_and_within_the_budget(fleet, client, tmp_path):
+    """Admission does not know its size."""
+    model(tmp_path, 1, 1 << 10)
+    artifact = client.create(yaml.safe_load(fleet.run("upload", tmp_path, "-n=team-a").out))
+    name = artifact["metadata"]["name"]
+    with pytest.raises(DeliveryError, match="OverBudget") as refusal:
+        followed(fleet, "--all", "--quota=3Ki", artifact=name)
+    follow_advice(client, str(refusal.value))
+    assert followed(fleet, "--all", artifact=name) == 0
+    assert fleet.holders(artifact["spec"]["expectedDigest"]) == list(NODES)
 
 
 @pytest.mark.parametrize("more", [{"minReady": 1}, {"retention": {"ttlAfterLastUse": "1h"}}, {}])
@@ -164,11 +217,11 @@ def test_a_node_without_a_plugin_is_named_once_the_others_are_warm(fleet, client
         client.delete("v1", "Node", "bare")
 
 
-@pytest.mark.parametrize("at", [*Random(1).sample(range(1, 8), 1), 8, 9, 10])  # noqa: S311 - test data
+@pytest.mark.parametrize("at", [*Random(1).sample(range(1, 9), 1), 9, 10, 11])  # noqa: S311 - test data
 def test_a_killed_command_is_finished_without_a_second_object(fleet, client, at):
-    """Seven requests read, and the next three create."""
+    """Eight requests read, and the next three create."""
     killed("warm", "tiny", "-n=team-a", "--all", "--pin", at=at)
-    assert sum(counts(client)) == max(at - 7, 0)
+    assert sum(counts(client)) == max(at - 8, 0)
     warm(fleet, "--all", "--pin")
     assert counts(client) == [1, 1, 1]
     digest = fleet.env.resolved("tiny", "team-a")
