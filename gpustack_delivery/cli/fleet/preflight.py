@@ -20,7 +20,7 @@ from gpustack_delivery.ports import Kube
 def require_rights(kube: Kube, args: argparse.Namespace) -> None:
     """Raise DeliveryError if the user lacks a right that is first used after the hashing."""
     needed = [(verb, MODEL_GRANTS, "") for verb in ("list", "create", "patch")]
-    needed += [("create", PODS, "exec")]
+    needed += [("get", PODS, ""), ("create", PODS, "exec")]  # `kubectl exec` reads the Pod first
     if not args.node:
         needed += [("list", NODES, ""), ("list", NODE_MODEL_STORES, "")]
     lacking = []

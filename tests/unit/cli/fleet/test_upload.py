@@ -298,6 +298,7 @@ def test_namespaces_and_rights_are_checked_before_the_hashing(fleet, tmp_path):
     assert "taem-b does not exist" in fleet.run(*words, "--grant=taem-b", status=2).err
     said = fleet.run(*words, f"--kubeconfig={fleet.env.cluster.kubeconfig('ann')}", status=1).err
     assert "create modelgrants" in said
+    assert "get pods in gpustack-system" in said
     assert "create pods/exec in gpustack-system" in said
 
 
