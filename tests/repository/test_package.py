@@ -86,6 +86,7 @@ def test_the_installed_package_runs_the_demo(wheel: Path, tmp_path: Path) -> Non
     assert "kubectl-gpustack = gpustack_delivery.__main__:kubectl_plugin" in entries.read_text(
         "utf-8"
     )
+    assert "kubectl_complete-gpustack = " in entries.read_text("utf-8")
     model.mkdir()
     empty.mkdir()
     (model / "config.json").write_text("{}", encoding="utf-8")

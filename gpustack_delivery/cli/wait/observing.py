@@ -58,7 +58,7 @@ _KINDS: Final = {
     **dict.fromkeys(("prefetch", "modelprefetch", "mpf"), MODEL_PREFETCHES),
     **dict.fromkeys(("pod", "po"), PODS),
 }
-_WORDS: Final = {MODEL_ARTIFACTS: "artifact", MODEL_PREFETCHES: "prefetch", PODS: "pod"}
+WORDS: Final = {MODEL_ARTIFACTS: "artifact", MODEL_PREFETCHES: "prefetch", PODS: "pod"}
 _OWNERS: Final = (
     Resource("apps", "v1", "replicasets", "ReplicaSet"),
     Resource("apps", "v1", "statefulsets", "StatefulSet"),
@@ -82,7 +82,7 @@ class NamedObject:
     name: str
 
     def __str__(self) -> str:
-        return f"{_WORDS[self.resource]}/{self.name}"
+        return f"{WORDS[self.resource]}/{self.name}"
 
 
 @dataclass(frozen=True, slots=True)
