@@ -70,6 +70,16 @@ class Features:
         return self.minor >= 35
 
     @property
+    def rules_show_values(self) -> bool:
+        """Return whether the error of a CEL rule shows the value, and not its type."""
+        return self.minor >= 35
+
+    @property
+    def has_number_formats(self) -> bool:
+        """Return whether formats such as int32 limit the numbers of a custom resource."""
+        return self.minor >= 36
+
+    @property
     def constrained_impersonation(self) -> bool:
         """Return whether impersonation can be granted for single verbs and resources."""
         return self.minor >= 36

@@ -79,7 +79,8 @@ def _interests(change: Change) -> Iterator[Interest]:
         part, name = path.split(".")
         for state in (change.object, change.previous):
             if state is not None:
-                yield (path, str((state.get(part) or {}).get(name, "")))
+                fields = state.get(part)  # The spec of a custom resource may have any type.
+                yield (path, str(fields.get(name, "")) if isinstance(fields, dict) else "")
 
 
 def encoded_event(type_: str, object_: Json) -> bytes:

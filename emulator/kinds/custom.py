@@ -67,7 +67,7 @@ class Custom(Kind):
         self.storage_api_version = next(
             f"{spec['group']}/{one['name']}" for one in spec["versions"] if one.get("storage")
         )
-        self._rules = CelRules(self._schema)
+        self._rules = CelRules(self._schema, features)
         self._fields = {
             one["jsonPath"].removeprefix("."): JsonPath(one["jsonPath"])
             for one in version.get("selectableFields", ())

@@ -9,6 +9,7 @@ from emulator.cel.functions import EvaluationError, Maybe, Scope
 from emulator.cel.parser import CompileError, Expression, UnreadableError, compile_expression
 from emulator.contracts import Json
 from emulator.errors import Cause, duplicate, invalid_value, refused_field, required
+from emulator.features import Features
 from emulator.kinds.structural import ABSENT, children, path_of, same
 
 _STRING = {"type": "string"}
@@ -42,7 +43,8 @@ class _Level:
 class CelRules:
     """A schema's compiled CEL rules. It is falsy if there are none. Raises CompileError."""
 
-    def __init__(self, schema: Json) -> None:
+    def __init__(self, schema: Json, features: Features) -> None:
+        self._features = features
         self._root = _level(as_rules_see(schema))
 
     def __bool__(self) -> bool:
@@ -54,7 +56,8 @@ class CelRules:
         With `ratchets`, an unchanged value is held only to the rules that read `oldSelf`.
         """
         if self._root is not None:
-            yield from _evaluate(self._root, object_, old or ABSENT, "", ratchets=ratchets)
+            for rule, schema, scope, field in _due(self._root, object_, old, "", ratchets=ratchets):
+                yield from _verdict(rule, schema, scope, field, self._features)
 
 
 def as_rules_see(schema: Json, *, root: bool = True) -> Json:
@@ -140,9 +143,10 @@ def _level(schema: Json) -> _Level | None:
     return _Level(schema, rules, properties, elements)
 
 
-def _evaluate(
+def _due(
     level: _Level, value: Any, old: Any, field: str, *, ratchets: bool, kept: bool = False
-) -> Iterator[Cause]:
+) -> Iterator[tuple[_Rule, Json, Scope, str]]:
+    """Yield each rule to evaluate, with its schema, its variables and its path."""
     if value is None:
         return
     kept = kept or (ratchets and same(value, old))
@@ -152,15 +156,15 @@ def _evaluate(
         if (is_new and not rule.optional_old) if reads_old else kept:
             continue
         before = Maybe(() if is_new else (old,)) if rule.optional_old else old
-        yield from _verdict(rule, level.schema, {"self": value, "oldSelf": before}, field)
+        yield rule, level.schema, {"self": value, "oldSelf": before}, field
     for key, _, held, before in children(level.schema, value, old):
         below = level.properties.get(str(key)) or level.elements
         if below is not None:
             path = path_of(level.schema, field, key)
-            yield from _evaluate(below, held, before, path, ratchets=ratchets, kept=kept)
+            yield from _due(below, held, before, path, ratchets=ratchets, kept=kept)
 
 
-def _verdict(rule: _Rule, schema: Json, scope: Scope, field: str) -> Iterator[Cause]:
+def _verdict(rule: _Rule, schema: Json, scope: Scope, field: str, features: Features) -> Iterator[Cause]:
     try:
         if rule.expression.eval(scope) is True:
             return
@@ -173,18 +177,19 @@ def _verdict(rule: _Rule, schema: Json, scope: Scope, field: str) -> Iterator[Ca
         with suppress(EvaluationError):
             message = str(rule.message_expression.eval(scope)).strip() or message
     where = f"{field}{rule.field_path}".removeprefix(".") or "<nil>"
-    value = scope["self"]
-    is_scalar = schema.get("type") not in ("object", "array")
+    type_ = schema.get("type", "")
+    value = scope["self"] if features.rules_show_values else type_
+    is_shown = type_ not in ("object", "array") or not features.rules_show_values
     match rule.reason:
         case "FieldValueForbidden":
             yield refused_field(where, message)
         case "FieldValueRequired":
             yield required(where, message)
-        case "FieldValueDuplicate" if is_scalar:
+        case "FieldValueDuplicate" if is_shown:
             yield duplicate(where, value)
         case "FieldValueDuplicate":
             yield Cause(where, rule.reason, "Duplicate value")
-        case _ if is_scalar:
+        case _ if is_shown:
             yield invalid_value(where, value, message)
         case _:
             yield Cause(where, rule.reason, f"Invalid value: {message}")
