@@ -189,28 +189,37 @@ def call(name: str, function: Callable[..., Any], arguments: list[Eval]) -> Eval
     return evaluate
 
 
-def _walk(operand: Eval, variable: str, body: Eval) -> Callable[[Scope], list[tuple[Any, Any]]]:
-    def pairs(scope: Scope) -> list[tuple[Any, Any]]:
-        value = operand(scope)
-        if not isinstance(value, list | dict):
-            raise EvaluationError("expression of this type cannot be range of a comprehension")
-        return [(element, body({**scope, variable: element})) for element in value]
+def _scopes(operand: Eval, variable: str, scope: Scope) -> list[Scope]:
+    value = operand(scope)
+    if not isinstance(value, list | dict):
+        raise EvaluationError("expression of this type cannot be range of a comprehension")
+    return [{**scope, variable: element} for element in value]
 
-    return pairs
+
+def _until(body: Eval, scopes: list[Scope], *, decides: bool) -> bool:
+    """Evaluate `all` or `exists`, in which an element that decides absorbs the others' errors."""
+    errors = []
+    for scope in scopes:
+        try:
+            if as_bool(body(scope)) == decides:
+                return decides
+        except EvaluationError as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
+    return not decides
 
 
 MACROS: Mapping[str, Callable[[Eval, str, Eval], Eval]] = {
-    "all": lambda o, v, b: lambda scope: all(as_bool(value) for _, value in _walk(o, v, b)(scope)),
-    "exists": lambda o, v, b: (
-        lambda scope: any(as_bool(value) for _, value in _walk(o, v, b)(scope))
-    ),
+    "all": lambda o, v, b: lambda scope: _until(b, _scopes(o, v, scope), decides=False),
+    "exists": lambda o, v, b: lambda scope: _until(b, _scopes(o, v, scope), decides=True),
     "exists_one": lambda o, v, b: (
-        lambda scope: sum(as_bool(value) for _, value in _walk(o, v, b)(scope)) == 1
+        lambda scope: sum(as_bool(b(one)) for one in _scopes(o, v, scope)) == 1
     ),
     "filter": lambda o, v, b: (
-        lambda scope: [one for one, value in _walk(o, v, b)(scope) if as_bool(value)]
+        lambda scope: [one[v] for one in _scopes(o, v, scope) if as_bool(b(one))]
     ),
-    "map": lambda o, v, b: lambda scope: [value for _, value in _walk(o, v, b)(scope)],
+    "map": lambda o, v, b: lambda scope: [b(one) for one in _scopes(o, v, scope)],
 }
 
 METHODS: Mapping[str, Callable[..., Any]] = {

@@ -164,7 +164,9 @@ def _due(
             yield from _due(below, held, before, path, ratchets=ratchets, kept=kept)
 
 
-def _verdict(rule: _Rule, schema: Json, scope: Scope, field: str, features: Features) -> Iterator[Cause]:
+def _verdict(
+    rule: _Rule, schema: Json, scope: Scope, field: str, features: Features
+) -> Iterator[Cause]:
     try:
         if rule.expression.eval(scope) is True:
             return

@@ -64,7 +64,13 @@ def test_an_expression_has_the_value_that_cel_specifies(text: str, value: object
 
 
 @pytest.mark.parametrize(
-    "text", ["self.size == 7 || self.labels['none'] == 'x'", "self.labels['none'] == 'x' || true"]
+    "text",
+    [
+        "self.size == 7 || self.labels['none'] == 'x'",
+        "self.labels['none'] == 'x' || true",
+        "['none', 'k'].exists(key, self.labels[key] == 'v')",
+        "!['none', 'k'].all(key, self.labels[key] == 'x')",
+    ],
 )
 def test_logical_operators_absorb_errors(text: str) -> None:
     """An error in one operand is ignored if the other operand determines the result."""

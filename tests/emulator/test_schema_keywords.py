@@ -37,7 +37,9 @@ def _verdict(server: Client, case: Json) -> Json:
     if "old" in case:
         properties["spec"] = {"x-kubernetes-preserve-unknown-fields": True}
         server.create(crd)
-        crd["metadata"] = server.get(crd["apiVersion"], crd["kind"], "odds.rig.example.io")["metadata"]
+        crd["metadata"] = server.get(crd["apiVersion"], crd["kind"], "odds.rig.example.io")[
+            "metadata"
+        ]
         odd = server.create({**odd, "spec": case["old"]})
         write = server.update
     properties["spec"] = case["schema"]
