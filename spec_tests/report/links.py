@@ -8,20 +8,18 @@ from spec_tests.registry import Rule
 
 RULES: Final = "docs/rules/index.md"
 
-REVISION: Final = "0421f1cc6b1b9c75df6e4c23fd8fd12136607e98"
-"""The commit of gpustack-operator that links name. Its main branch moves pages and headings."""
+REVISION: Final = "aa96eb413a868585d700368f3bc26cfb22541723"
+"""The commit on gpustack-operator's `main` that links name. Later ones move pages and headings."""
 
 _CONTRACT: Final = f"https://github.com/gpustack/gpustack-operator/blob/{REVISION}/docs/modules"
 _FOLDERS: Final = {"scheduling": "topology"}
 """The folders of the contract's pages that are not in `model-delivery`."""
 _ANCHORS: Final = {
-    "node-store#configuration-ownership": "who-writes-what",
-    "node-store#download-and-verification": "materialization",
-    "node-store#mounting-cached-weights": "the-volume-a-consumer-mounts",
-    "prefetch#cache-resources": "the-three-objects",
-    "scheduling#placement-of-node-delivered-models": (
-        "a-node-delivered-model-prefers-the-nodes-holding-it"
-    ),
+    "peer-sync#how-a-cold-node-pulls": "cold-node-pull",
+    "peer-sync#what-a-peer-serves": "serving-cached-weights",
+    "peer-sync#what-the-status-and-metrics-say": "status-and-metrics",
+    "peer-sync#who-may-ask": "peer-authentication",
+    "views#table-columns": "resources",
 }
 """The sections whose headings at `REVISION` differ from those that the rules cite."""
 
