@@ -22,7 +22,7 @@ from typing import Final
 
 import pytest
 
-from spec_tests.targets import WITHOUT_A_STEP, EmulatorOnly, Unsupported
+from spec_tests.targets import WITHOUT_A_STEP, EmulatorOnly, ProgramExited, Unsupported
 
 ADDITION: Final = pytest.mark.feature("additions")
 """Marks a test or a parameter that asks for more than the contract, and so counts for no level."""
@@ -96,7 +96,7 @@ def go_on_without(step: str) -> None:
 def judging(*rules: str) -> Iterator[None]:
     """Record a failure in the block against these rules only, and continue the test.
 
-    A real-time limit that expires in the block fails these rules too, and ends the test.
+    A real-time limit that expires in the block, or a program's exit, also ends the test.
     """
     outcome: BaseException | None = None
     try:
@@ -106,7 +106,7 @@ def judging(*rules: str) -> Iterator[None]:
     for rule in rules:
         if rule not in _current.unclaimed and rule not in _current.failures():
             _current.found[rule] = outcome or _current.found.get(rule)
-    if isinstance(outcome, pytest.fail.Exception):
+    if isinstance(outcome, (pytest.fail.Exception, ProgramExited)):
         raise outcome
 
 

@@ -33,9 +33,9 @@ from spec_tests.needs import PROBES, missing
 from spec_tests.registry import CatalogueError, load
 from spec_tests.report.results import Results
 from spec_tests.report.verdicts import ByRule, TestOutcome
-from spec_tests.stash import GAPS, MANIFEST, REFUSALS, REGISTRY, RIGHTS
+from spec_tests.stash import EXITS, GAPS, MANIFEST, REFUSALS, REGISTRY, RIGHTS
 from spec_tests.strict_lists import expected_failures
-from spec_tests.targets import KINDS, Inapplicable, Missing, Unsupported, preflight
+from spec_tests.targets import KINDS, Inapplicable, Missing, ProgramExited, Unsupported, preflight
 from spec_tests.targets.cluster import plan
 from spec_tests.targets.cluster.kubectl import PROXY, cluster_fault
 from spec_tests.targets.manifest import ImplementationManifest, ManifestError, features_of
@@ -57,7 +57,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     for option, shown, text in (
         ("--manifest", "FILE", "TOML: what is under test, and how --target processes starts it"),
-        ("--expected-failures", "FILE", "TOML: rule = reason; see docs/conformance-reports.md"),
+        (
+            "--expected-failures",
+            "FILE",
+            "TOML: the tests known to fail; see docs/conformance-reports.md",
+        ),
         (
             "--idle-rights",
             "FILE",
@@ -183,10 +187,9 @@ def pytest_collection_modifyitems(
             if not cited:
                 raise pytest.UsageError(f"{item.nodeid}: names no rule: @pytest.mark.rule(...)")
             item.user_properties.extend(("rule", rule) for rule in _selected(item))
-            reasons = [expected[identifier] for identifier in cited if identifier in expected]
-            if reasons:
-                # Not strict here: a rule may have several tests; `judge` is strict over them all.
-                item.add_marker(pytest.mark.xfail(reason="; ".join(reasons), strict=False))
+            if any(expected.names(rule, item.nodeid) for rule in cited):
+                # Not strict here, because a name may stand for several cases, of which one fails.
+                item.add_marker(pytest.mark.xfail(strict=False))
     _count(items)
     _select(config, items)
     yield  # to `-k` and `-m`
@@ -289,10 +292,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
-    """Fail a test at its end if one of its `judging` blocks failed."""
+    """Fail a test at its end if one of its `judging` blocks failed, or a program has exited."""
     item.stash[_BLOCK_RESULTS] = judged = judging.begin(_unclaimed(item))
     try:
         yield
+        if EXITS in item.stash:  # A program that has exited passes every test of what must not be.
+            item.stash[EXITS].check()
     except Unsupported as reason:
         # A skipped test has no evidence, and does not fail the run.
         if not judged.failures():
@@ -326,7 +331,8 @@ def pytest_runtest_makereport(
             report.outcome = "passed"
             report.longrepr = None
     elif call.excinfo and call.when != "teardown" and _has_failed(report):
-        found = _by_rule_without_blocks(item, call.excinfo.value)
+        left_out = _left_out(item, call.excinfo.value)
+        found = {rule: (_LEFT_OUT, why) for rule, why in left_out.items()}
         report.user_properties = [*report.user_properties, ("by-rule", found)]
     if call.when == "call" and judged is not None and judged.shortened:
         report.user_properties = [*report.user_properties, ("shortened", judged.shortened)]
@@ -337,7 +343,7 @@ def pytest_runtest_makereport(
     kind, seen = _outcome(item, call.excinfo.value)
     if kind == _LEFT_OUT:
         return _unsupported(report, seen)
-    report.user_properties = [*report.user_properties, ("seen", seen)]
+    report.user_properties = [*report.user_properties, ("seen", seen), ("kind", kind)]
     if not report.failed:
         return report
     registry = item.config.stash[REGISTRY]
@@ -346,7 +352,6 @@ def pytest_runtest_makereport(
         report.sections.append((f"rule {rule.id} ({rule.doc})", rule.text))
     if call.when != "teardown":
         report.sections.extend(_evidence(item))
-    report.user_properties = [*report.user_properties, ("kind", kind)]
     return report
 
 
@@ -431,22 +436,6 @@ def _by_rule(
     return found
 
 
-def _by_rule_without_blocks(item: pytest.Item, error: BaseException) -> ByRule:
-    """Return the rules of a failed test that need an outcome of their own, with that outcome.
-
-    This is for tests without `judging` blocks. Such rules are unclaimed or inapplicable, or are not
-    listed as expected failures although another rule of the test is.
-    """
-    found = {}
-    if item.get_closest_marker("xfail"):
-        # pytest expects the whole test to fail as soon as one of its rules is listed.
-        unlisted = set(_marker_args(item, "rule")) - expected_failures(item.config).keys()
-        found = dict.fromkeys(unlisted, _outcome(item, error))
-    for rule, why in _left_out(item, error).items():
-        found[rule] = (_LEFT_OUT, why)
-    return found
-
-
 def _block_rules(item: pytest.Item) -> set[str]:
     """Return those of a test's rules that its `with judging(...)` blocks name."""
     rules = set(_marker_args(item, "rule"))
@@ -465,11 +454,14 @@ def _outcome(item: pytest.Item, error: BaseException) -> tuple[str, str]:
         refused = item.stash[REFUSALS].summary()
         if refused:
             seen = f"{refused}; then: {seen}"
+    exited = item.stash[EXITS].summary() if EXITS in item.stash else ""
+    if exited and not isinstance(error, ProgramExited):
+        seen = f"{exited}; the test saw: {seen}"
     gaps = list(item.stash.get(GAPS, ()))
     if gaps:
         cause = f"the emulator could not serve a request, so this is not judged ({gaps[0]})"
         return TestOutcome.SUITE_ERROR.value, f"{cause}; then: {seen}"
-    if not _is_implementation_error(error):
+    if not exited and not _is_implementation_error(error):
         return TestOutcome.SUITE_ERROR.value, seen
     return TestOutcome.FAILED.value, seen
 

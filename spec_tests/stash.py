@@ -7,6 +7,7 @@ import pytest
 
 from spec_tests.registry import RuleCatalogue
 from spec_tests.report.run_info import RunInfo
+from spec_tests.targets.exits import Exits
 from spec_tests.targets.manifest import ImplementationManifest
 from spec_tests.targets.refusals import Refusals
 from spec_tests.targets.rights import Rights
@@ -24,3 +25,5 @@ GAPS: Final = pytest.StashKey[Iterable[str]]()
 """In a test's own stash: the requests of its programs that failed because of the emulator."""
 REFUSALS: Final = pytest.StashKey[Refusals]()
 """In a test's own stash: what the API server has refused its programs."""
+EXITS: Final = pytest.StashKey[Exits]()
+"""In a test's own stash: its programs, which may have exited."""

@@ -26,7 +26,7 @@ _MARKS: Final = {
     "passed": "Every test of the rule passed, except those of additions that are not declared.",
     "passed-in-part": "No test failed, but one was left out, was cut short, or lacked a step.",
     "failed": "The observed behaviour violates the rule.",
-    "expected-failure": "The rule failed, and was on the run's list of expected failures.",
+    "expected-failure": "The rule failed, in tests that the run's list of expected failures names.",
     "suite-error": "No test failed, but the suite broke in one.",
     "not-tried": "No test gave a result: the verdict is unsupported or untested.",
 }

@@ -32,7 +32,9 @@ from spec_tests.report.verdicts import (
     TestOutcome,
     TestResult,
     Verdict,
+    excused,
     judge,
+    naming_breaches,
     severity,
     verdict,
 )
@@ -129,7 +131,7 @@ class Results:
         self._planned |= properties.get("tests-of-rules", {})
         self._reports.setdefault(report.nodeid, []).append(report)
         if report.when == "teardown":
-            for result in results_of(self._reports[report.nodeid]):
+            for result in self._results(self._reports[report.nodeid]):
                 for rule in result.rules:
                     self._by_rule.setdefault(rule, []).append(result)
                     if self._live:
@@ -152,8 +154,7 @@ class Results:
         Unsupported rules appear only in the summary.
         """
         found = self._by_rule[rule]
-        expected = rule in expected_failures(self._config)
-        decided = verdict(rule, found, expected=expected)
+        decided = verdict(rule, found)
         if self._reported.get(rule) is decided:
             return
         is_early = len(found) < self._planned.get(rule, 1)
@@ -192,9 +193,11 @@ class Results:
         registry = config.stash[REGISTRY]
         tests = self._publishable_results()
         others = [*self._never_started(tests), *self._unclaimed(tests)]
-        run = judge(registry, [*tests, *others], expected_failures(config))
+        expected = expected_failures(config)
+        run = judge(registry, [*tests, *others], expected.reasons)
         interrupted = self._stopped or session.exitstatus == pytest.ExitCode.INTERRUPTED
         run = replace(run, complete=run.complete and not interrupted and not others)
+        run = replace(run, breaches=(*run.breaches, *naming_breaches(run, expected)))
         if run.complete and config.getoption("--idle-rights"):
             found = config.stash[RIGHTS].breaches(reasons(config, "--idle-rights"))
             run = replace(run, breaches=(*run.breaches, *found))
@@ -210,6 +213,10 @@ class Results:
         if _tried_nothing(run) and session.exitstatus == pytest.ExitCode.OK:
             session.exitstatus = NOTHING_TRIED
 
+    def _results(self, reports: list[pytest.TestReport]) -> list[TestResult]:
+        expected = expected_failures(self._config)
+        return [excused(test, expected) for test in results_of(reports)]
+
     def _publishable_results(self) -> list[TestResult]:
         """Return the results of all tests, with placeholders for this machine's folders."""
         manifest = self._config.stash.get(MANIFEST, None)
@@ -217,7 +224,7 @@ class Results:
         folders = local_folders(implementation)
         tests = []
         for reports in self._reports.values():
-            tests += [_publishable(test, folders) for test in results_of(reports)]
+            tests += [_publishable(test, folders) for test in self._results(reports)]
         return tests
 
     def _never_started(self, tests: list[TestResult]) -> Iterator[TestResult]:
@@ -353,13 +360,10 @@ def _in_part(test: TestResult, why: str) -> TestResult:
 
 def _phase(report: pytest.TestReport) -> tuple[TestOutcome, str]:
     properties = dict(report.user_properties)
-    if report.failed:
+    if report.failed or (hasattr(report, "wasxfail") and report.skipped):
         kind = TestOutcome(str(properties.get("kind", TestOutcome.SUITE_ERROR)))
         return kind, str(properties.get("seen", ""))
     if report.skipped:
-        if hasattr(report, "wasxfail"):
-            seen = properties.get("seen", "")
-            return TestOutcome.EXPECTED_FAILURE, f"{seen} (expected: {report.wasxfail})"
         if "unsupported" in properties:
             return TestOutcome.UNSUPPORTED, str(properties["unsupported"])
         return TestOutcome.NOT_RUN, str(properties.get("not-run", report.longreprtext))

@@ -1,11 +1,13 @@
 """Computes each rule's verdict: the worst outcome of its tests, in the order of `Verdict`."""
 
+import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
 
 from spec_tests.registry import Rule, RuleCatalogue
+from spec_tests.strict_lists import ExpectedFailures, is_named, name_of
 
 
 class Verdict(StrEnum):
@@ -163,7 +165,7 @@ def judge(
     results = tuple(
         RuleResult(
             rule,
-            verdict(rule.id, by_rule[rule.id], expected=rule.id in expected_failures),
+            verdict(rule.id, by_rule[rule.id]),
             tuple(by_rule[rule.id]),
         )
         for rule in registry
@@ -178,19 +180,13 @@ def judge(
     return SuiteRun(results, breaches, complete, expected_failures)
 
 
-def verdict(identifier: str, tests: Iterable[TestResult], *, expected: bool) -> Verdict:
-    """Return the verdict of a rule's tests; `expected` says that it is known to fail."""
+def verdict(identifier: str, tests: Iterable[TestResult]) -> Verdict:
+    """Return the verdict of a rule's tests."""
     results = [test.of(identifier) for test in tests]
     outcomes = {outcome for outcome, reason in results if not reason.endswith(WITHOUT_ADDITIONS)}
     if not outcomes:
         # The rule has no tests but those of undeclared additions.
         outcomes = {outcome for outcome, _ in results}
-    if expected and TestOutcome.FAILED in outcomes:
-        outcomes.remove(TestOutcome.FAILED)
-        outcomes.add(TestOutcome.EXPECTED_FAILURE)
-    elif not expected and TestOutcome.EXPECTED_FAILURE in outcomes:
-        # Another rule of the same test was expected to fail; this one was not.
-        outcomes.add(TestOutcome.FAILED)
     found = {outcome.value for outcome in outcomes}
     if TestOutcome.PASSED in outcomes and outcomes & _NOT_TRIED:
         found.add(Verdict.PASSED_IN_PART.value)
@@ -219,9 +215,41 @@ def expected_breaches(
         tests = by_rule.get(identifier)
         if tests is None:
             yield f"{identifier} is expected to fail and is no rule"
-        elif verdict(identifier, tests, expected=True) is Verdict.PASSED:
+        elif verdict(identifier, tests) is Verdict.PASSED:
             yield f"{identifier} is expected to fail and passes: remove it from the list"
         for test in tests or ():
             outcome, reason = test.of(identifier)
             if outcome is TestOutcome.SUITE_ERROR:
                 yield f"{identifier} is expected to fail, but the suite broke in a test: {reason}"
+
+
+def excused(test: TestResult, expected: ExpectedFailures) -> TestResult:
+    """Return a result whose failure is expected for just those rules whose entries name it."""
+    by_rule = dict(test.by_rule)
+    for rule in test.rules:
+        outcome, reason = test.of(rule)
+        if outcome is TestOutcome.FAILED and expected.names(rule, test.nodeid):
+            by_rule[rule] = (TestOutcome.EXPECTED_FAILURE.value, reason)
+    return replace(test, by_rule=by_rule)
+
+
+def naming_breaches(run: SuiteRun, expected: ExpectedFailures) -> Iterable[str]:
+    """Yield a message for each expected failure that names other tests than those that fail."""
+    for result in run.rules:
+        rule = result.rule.id
+        if rule not in expected.reasons or result.verdict is Verdict.PASSED:
+            continue
+        outcomes = [(test.nodeid, test.of(rule)[0]) for test in result.tests]
+        unnamed = [name_of(nodeid) for nodeid, outcome in outcomes if outcome is TestOutcome.FAILED]
+        if unnamed:
+            yield (
+                f"{rule} is expected to fail, but not in these tests. If the cause is the same, "
+                f'its entry needs them: {{reason = "...", tests = {json.dumps(unnamed)}}}'
+            )
+        is_whole = not any(nodeid.endswith(NOT_STARTED) for nodeid, _ in outcomes)
+        for name in expected.tests.get(rule, ()) if is_whole else ():
+            found = {outcome for nodeid, outcome in outcomes if is_named(nodeid, name)}
+            if found == {TestOutcome.PASSED}:
+                yield f"{rule} is expected to fail in {name}, which passes: remove that name"
+            elif run.complete and not found:
+                yield f"{rule} is expected to fail in {name}, which is none of its tests"

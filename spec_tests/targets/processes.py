@@ -19,6 +19,7 @@ from spec_tests.limits import ImpatientClock
 from spec_tests.nodes import SpecNode
 from spec_tests.scenario import World
 from spec_tests.targets import Inapplicable, Missing, resolving
+from spec_tests.targets.exits import Exits
 from spec_tests.targets.fixed_paths import SERVICE_ACCOUNT, FixedPaths
 from spec_tests.targets.gaps import Gaps
 from spec_tests.targets.go_clock.advancing import GoClock
@@ -72,6 +73,8 @@ class Processes:
         """Where the next worlds record what fails because of the emulator."""
         self.refusals = Refusals()
         """Where the next worlds record what their API server refuses the programs."""
+        self.exits = Exits()
+        """Where the next worlds record their programs."""
         self.rules: Collection[str] = ()
         """The rules of the test that builds the next worlds."""
         self._obstacle = obstacle(manifest)
@@ -134,6 +137,7 @@ class Processes:
                 fixed_paths=self._fixed_paths,
                 networks=self.networks,
                 readiness=self._readiness,
+                exits=self.exits,
                 secure_port=self._ports.get("https", 0),
                 why_real_time=why_real_time,
             )

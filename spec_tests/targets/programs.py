@@ -80,6 +80,7 @@ class Program:
         self.name = name
         self.log = log
         self._cpu_seconds = 0.0
+        self._was_told_to_end = False
         log.touch()
         variables = _variables(environment)
         self._process: subprocess.Popen[bytes] | Forked
@@ -128,11 +129,18 @@ class Program:
         """Return whether it has exited; until this is true, `pid` names no other process."""
         return self._process.poll() is not None
 
+    def has_ended_by_itself(self) -> bool:
+        """Return whether it has exited before it was stopped or killed."""
+        return not self._was_told_to_end and self.has_exited()
+
+    def ending(self) -> str:
+        """Say that it has ended, and with which status."""
+        return f"{self.name} ended with status {self._process.poll()}"
+
     def check(self) -> None:
         """Raise ProgramError if it has exited."""
-        status = self._process.poll()
-        if status is not None:
-            message = f"{self.name} ended with status {status}:\n{self.log_tail()}"
+        if self.has_exited():
+            message = f"{self.ending()}:\n{self.log_tail()}"
             raise ProgramError(message, self.log.read_text("utf-8", "replace"))
 
     def stop(self) -> None:
@@ -141,6 +149,7 @@ class Program:
         Raises:
             ProgramError: it does not end in time; it is killed then.
         """
+        self._was_told_to_end = not self.has_ended_by_itself()
         self._process.send_signal(signal.SIGTERM)
         try:
             self._process.wait(STOP_SECONDS)
@@ -152,6 +161,7 @@ class Program:
 
     def kill(self) -> None:
         """Send SIGKILL to it and to everything it started, and wait until it has ended."""
+        self._was_told_to_end = not self.has_ended_by_itself()
         with contextlib.suppress(ProcessLookupError):  # it and its group may have ended
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()

@@ -88,7 +88,7 @@ def test_a_world_is_not_idle_while_the_emulator_has_yet_to_send_an_event(tmp_pat
     """The plugin would refuse a mount of the new artifact, and fail a rule that it keeps."""
     cluster = Mock(folder=tmp_path, clock=SystemClock())
     manifest = load(ROOT / "conformance/go/plugin.toml")
-    parts = {"fixed_paths": Mock(), "networks": Mock(), "readiness": Mock()}
+    parts = {"fixed_paths": Mock(), "networks": Mock(), "exits": Mock(), "readiness": Mock()}
     backend = ProcessBackend(manifest, cluster, WorldOptions(), 10, None, **parts)
     with patch("spec_tests.targets.process_backend.others_are_runnable") as runnable:
         runnable.side_effect = [True, True, True, False]

@@ -1,5 +1,6 @@
 """Tests that a failure which one test has proven shows everywhere, whatever else happens."""
 
+import json
 from xml.etree import ElementTree
 
 import pytest
@@ -71,7 +72,9 @@ def test_merging_keeps_a_failure_although_the_test_broke_when_it_was_repeated(su
 
 
 def test_an_expected_failure_shows_but_excuses_no_error_of_the_suite(suite):
-    suite.maketxtfile(expected='XX-ONE-01 = "why"')
+    suite.maketxtfile(
+        expected='XX-ONE-01 = {reason = "why", tests = ["test_breaks", "test_fails"]}'
+    )
     suite.makepyfile(
         f"{HEAD}def test_breaks():\n    raise OSError('a bug')\n"
         f"    with judging('XX-TWO-01'): pass\n{FAILS}"
@@ -80,3 +83,68 @@ def test_an_expected_failure_shows_but_excuses_no_error_of_the_suite(suite):
     assert result.ret == pytest.ExitCode.TESTS_FAILED
     assert verdicts(suite)[0] == "expected-failure"
     result.stdout.fnmatch_lines(["BREACH XX-ONE-01 * the suite broke in a test: a bug"])
+
+
+CASES = f"{RULE}@pytest.mark.parametrize('case', 'abc')\ndef test_cases(case): assert case == 'c'\n"
+
+
+@pytest.mark.parametrize(
+    ("entry", "verdict", "breach"),
+    [
+        ('["test_cases", "test_fails"]', "expected-failure", ""),
+        ('["test_cases"]', "failed", '*not in these tests*tests = [[]"test_fails"]}'),
+        ('["test_cases[a]", "test_fails"]', "failed", '*tests = [[]"test_cases[[]b]"]}'),
+        (
+            '["test_cases", "test_fails", "test_all"]',
+            "expected-failure",
+            "*test_all, which passes*",
+        ),
+        ('["test_cases", "test_fails", "typo"]', "expected-failure", "*typo, which is none of*"),
+        ("", "failed", '*tests = [[]"test_fails", "test_cases[[]a]", "test_cases[[]b]"]}'),
+    ],
+)
+def test_an_expected_failure_excuses_only_the_tests_that_it_names(suite, entry, verdict, breach):
+    entry = f'{{reason = "why", tests = {entry}}}' if entry else '"why"'
+    suite.maketxtfile(expected=f"XX-ONE-01 = {entry}")
+    suite.makepyfile(f"{HEAD}def test_all(): pass\n{FAILS}{CASES}")
+    result = run(suite, "--expected-failures=expected.txt", "--spec-report=out")
+    assert verdicts(suite)[0] == verdict
+    assert result.ret == (pytest.ExitCode.TESTS_FAILED if breach else pytest.ExitCode.OK)
+    result.stdout.fnmatch_lines([f"BREACH XX-ONE-01 {breach}"] if breach else ["report: *"])
+
+
+WITH_A_PROGRAM = """
+import os, signal, pytest
+from spec_tests.judging import judging
+from spec_tests.stash import EXITS
+from spec_tests.targets.exits import Exits
+from spec_tests.targets.programs import Program
+from spec_tests.waiting import eventually
+
+@pytest.mark.rule('XX-ONE-01')
+def test_one(request, tmp_path):
+    request.node.stash[EXITS] = exits = Exits()
+    stopped, worker = (Program(n, ['sleep', '60'], tmp_path / n, {}) for n in ('a', 'worker'))
+    exits.programs += [stopped, worker]
+    stopped.stop()
+    os.kill(worker.pid, signal.SIGKILL)
+    eventually(worker.has_exited)
+"""
+
+
+@pytest.mark.parametrize(
+    "then",
+    [
+        "pass",
+        "worker.stop()",
+        "assert False",
+        "raise ConnectionRefusedError",
+        "with judging('XX-ONE-01'): assert False",
+    ],
+)
+def test_a_program_that_has_exited_is_named_first_whatever_the_test_saw(suite, then):
+    suite.makepyfile(f"{WITH_A_PROGRAM}    {then}\n")
+    run(suite, "--spec-report=out")
+    rule = json.loads((suite.path / "out/report.json").read_text())["rules"][0]
+    assert rule["verdict"] == "failed"
+    assert rule["tests"][0]["reason"].startswith("worker ended with status -9")

@@ -230,7 +230,8 @@ def test_expected_failures_are_strict(suite: pytest.Pytester) -> None:
         ALL + "def test_all(): pass\n"
         '@pytest.mark.rule("XX-ONE-02")\ndef test_again(): assert False\n'
     )
-    (suite.path / "known.toml").write_text('XX-ONE-02 = "not built yet"\r\n', "utf-8-sig")
+    entry = 'XX-ONE-02 = {reason = "not built yet", tests = ["test_again"]}\r\n'
+    (suite.path / "known.toml").write_text(entry, "utf-8-sig")
     assert run(suite, "--expected-failures", "known.toml").ret == pytest.ExitCode.OK
     # The rule counts as an expected failure although test_all, which also names it, passes.
     assert report(suite)["XX-ONE-02"] == "expected-failure"

@@ -198,7 +198,7 @@ def test_an_expected_failure_keeps_its_cause_and_fails_the_tests_other_rules(sui
         "    request.node.stash[REFUSALS] = SimpleNamespace(summary=lambda: 'the cause')\n"
         "    assert 1 == 2\n"
     )
-    suite.makefile(".toml", known='XX-ONE-01 = "why"')
+    suite.makefile(".toml", known='XX-ONE-01 = {reason = "why", tests = ["test_all"]}')
     ended = run(suite, "--spec-report=out", "--expected-failures=known.toml")
     assert ended.ret == pytest.ExitCode.TESTS_FAILED
     listed, _, other = json.loads((suite.path / "out/report.json").read_text())["rules"][:3]
