@@ -60,7 +60,7 @@ def _pin(cluster: Cluster, namespace: str) -> None:
 def _is_unpinned(cluster: Cluster, digest: str) -> bool:
     store = cluster.get(f"nodemodelstores.{GROUP}", "node-1")
     seen = store["status"]["observedGeneration"] == store["metadata"]["generation"]
-    return seen and digest not in str(store["spec"])
+    return seen and digest not in store["spec"]["pinned"]
 
 
 def _model_warnings(cluster: Cluster, name: str, namespace: str) -> list[str]:
