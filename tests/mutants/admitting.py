@@ -57,9 +57,9 @@ def requires_the_secret_at_admission(patch: Patch) -> None:
 
 @breaks("AR-RES-06")
 def accepts_an_expected_digest_for_a_claim(patch: Patch) -> None:
-    original = admission._validate_remote_only
+    original = admission._validate_selection
 
     def patched(spec: Any) -> Any:
         return [denial for denial in original(spec) if denial.field != "spec.expectedDigest"]
 
-    patch.setattr(admission, "_validate_remote_only", patched)
+    patch.setattr(admission, "_validate_selection", patched)

@@ -82,6 +82,7 @@ GOOD: Final[dict[str, tuple[Json, ...]]] = {
             }
         },
         {"source": {"oci": {"reference": "registry.example/a:b", "secretRef": {"name": "token"}}}},
+        {"source": {"uploaded": {"name": "a/b"}}, "expectedDigest": DIGEST},
         {"source": {"persistentVolumeClaim": {"claimName": "claim", "path": "a/b"}}},
         {"source": {"image": {"reference": f"image@{DIGEST}"}}},
     ),

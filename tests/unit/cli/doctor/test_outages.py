@@ -12,6 +12,7 @@ from emulator.hubs import Status
 from gpustack_delivery.cli import doctor
 from gpustack_delivery.cli.doctor.installation import Installation as FoundInstallation
 from gpustack_delivery.cli.doctor.installation import check_objects
+from gpustack_delivery.decisions.artifacts.fallback import NO_COPY_REMEDY
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.kube.client import connect
 from gpustack_delivery.store.layout import CacheRoot
@@ -215,7 +216,8 @@ def test_an_expected_digest_that_no_node_has_is_reported(
     assert found["Pods"].endswith("nor a node has the model; see the line `artifacts`")
     line = found["artifacts"]
     assert line.startswith("team-a/pinned: only the expectedDigest is known, and no node has")
-    assert line.endswith("`gpustack-delivery import`")
+    assert line.endswith(NO_COPY_REMEDY)
+    assert "`gpustack-delivery upload`" in line
 
 
 def test_lost_chart_objects_and_a_prefetch_without_nodes_are_reported(

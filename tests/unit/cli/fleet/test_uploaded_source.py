@@ -5,9 +5,12 @@ import yaml
 
 from gpustack_delivery.decisions.admission import validate_artifact
 from gpustack_delivery.decisions.entitlement import is_access_refusal
+from gpustack_delivery.worker.informers import ConsumerPod
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.cli.fleet.harness import NODES, model
 from tests.unit.installed.installation import API
+from tests.unit.installed.test_digest_access import create
+from tests.unit.installed.test_pod_webhooks import claim, pod
 
 DIGEST = f"sha256:{0:064}"
 slow = pytest.mark.slow
@@ -110,6 +113,26 @@ def test_only_a_grant_entitles_it(fleet, tmp_path):
     fleet.env.cluster.client.create(artifact)
     assert "not granted" in until_condition(fleet, artifact, "Withheld", "True")
     assert is_access_refusal(refusal(fleet, artifact))
+
+
+@slow
+def test_a_claims_name_and_a_deployment_mount_it(fleet, tmp_path):
+    files, artifact = upload(fleet, tmp_path, 5)
+    client, digest = fleet.env.cluster.client, artifact["spec"]["expectedDigest"]
+    seen = fleet.env.files(client.create(pod(claim("model-artifact-hf.m5"), nodeName="node-a")))
+    assert seen[f"models--local--m5/snapshots/{digest[7:47]}/config.json"] == files["config.json"]
+    template = {"spec": {"nodeName": "node-a", "containers": [{"name": "main", "image": "x"}]}}
+    spec = {"model": {"artifactRef": {"name": "m5"}}}
+    spec["roles"] = [{"name": "serve", "replicas": 1, "template": template}]
+    create(fleet.env, "ModelDeployment", "d", "team-a", apiVersion=API, spec=spec)
+
+    def owned():
+        found = client.list("v1", "Pod", namespace="team-a")
+        return [one for one in found if one["metadata"].get("ownerReferences")]
+
+    fleet.env.until(owned, "the deployment has a Pod")
+    assert fleet.env.files(owned()[0]) == files
+    assert ConsumerPod.from_wire(owned()[0]).models == {"model": digest}
 
 
 @slow

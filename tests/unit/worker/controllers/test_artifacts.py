@@ -360,7 +360,7 @@ def test_a_failed_node_degrades_a_fallback_until_the_hub_is_back(run: ArtifactHa
     assert run.resolved["digestSource"] == "Expected"
     put_report(run, "a", {"digest": digest, "state": "Failed"})
     assert run.condition_summary == "True/Resolved True/SourceUnavailable True/NoAnswer"
-    assert "gpustack-delivery import" in run.body["status"]["conditions"][1]["message"]
+    assert "gpustack-delivery upload" in run.body["status"]["conditions"][1]["message"]
     run.hub.error = None
     run.advance(61)
     assert run.condition_summary == HEALTHY
