@@ -18,15 +18,19 @@ class HeldCopy(NamedTuple):
     was_open: bool | None
 
 
-def was_imported(copies: Sequence[HeldCopy], listed: Sequence[ModelArtifact]) -> bool:
-    """Return whether a model's copies show that an earlier release had imported it.
+def was_imported(copies: Sequence[HeldCopy], listed: Sequence[ModelArtifact]) -> bool | None:
+    """Return whether an earlier release had imported a model, or None if that is not yet known.
+
+    A node lists no copies while its disk is away, so their absence decides nothing.
 
     Args:
         listed: the artifacts for which a source has listed the model's digest, revoked ones too.
     """
-    opened = {copy.source for copy in copies if copy.was_open}
-    if None in opened:  # only an import has no source
-        return True
-    # If nothing shows a download, the peers' copies stem from an import whose node is gone.
     downloaded = any(copy.source is ByteSource.HUB for copy in copies)
-    return bool(opened) and not (downloaded or any(not one.secret_name for one in listed))
+    public = any(not one.secret_name for one in listed)
+    # Only an import has no source. If nothing shows a download, the peers' copies stem from an
+    # import whose node is gone.
+    marks = {copy.was_open for copy in copies if copy.source is None or not (downloaded or public)}
+    if True in marks:
+        return True
+    return None if None in marks or not copies else False

@@ -142,13 +142,15 @@ def as_before_the_upgrade(env, marker_fields, *, disk_is_away=False):
         del store["status"]["models"]
     else:
         del store["status"]["formerlyOpen"]
+        if "source" not in marker_fields:
+            del store["status"]["models"][0]["source"]
     client.update_status(store)
     env.cluster.settle()
     artifact = named(env)
     conditions = artifact["status"]["conditions"]
     conditions[:] = [one for one in conditions if one["type"] != "Withheld"]
     client.update_status(artifact)
-    until_withheld(env, "Unknown/Upgrading")
+    until_withheld(env, "True/NotEntitled" if "source" in marker_fields else "Unknown/Upgrading")
     env.embedded.start_plugin(node)
 
 
@@ -156,7 +158,7 @@ def test_an_upgrade_grants_an_import_once_to_the_namespaces_that_used_it(env):
     as_before_the_upgrade(env, {"attempt": 0, "audience": {"scope": "Everyone"}})
     until_withheld(env, "False/Granted")
     assert env.mounted("upgraded", "named", "team-b", node="node-b") == FILES
-    env.cluster.client.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "c"}})
+    make_namespace(env, "c")
     expect(env, "c", MODEL_SCOPE)
     env.cluster.settle()
     assert granted(env) == ["team-b"]
@@ -178,7 +180,7 @@ def test_an_upgrade_waits_for_a_disk_that_is_away(env):
 def test_an_upgrade_grants_no_download(env):
     audience = {"scope": "Namespaces", "namespaces": ["team-a", "team-b"]}
     as_before_the_upgrade(env, {"source": "Hub", "audience": audience})
-    until_withheld(env, "True/NotEntitled")
+    refused_pod(env, "node-a")
     assert granted(env) == []
 
 

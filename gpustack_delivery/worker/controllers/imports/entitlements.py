@@ -21,7 +21,6 @@ from gpustack_delivery.decisions.artifacts.artifact_conditions import (
 )
 from gpustack_delivery.decisions.artifacts.earlier_imports import HeldCopy, was_imported
 from gpustack_delivery.decisions.entitlement import (
-    UPGRADING,
     entitlement,
     predates_grants,
     withheld_condition,
@@ -46,30 +45,31 @@ class Entitlements(Reconciler):
         )
         self._fallbacks = KeyIndex[ModelArtifact, str](lambda _, one: _digests(one, fallback=True))
         self._listed = KeyIndex[ModelArtifact, str](lambda _, one: _digests(one, fallback=False))
-        self._unmigrated = KeyIndex[ModelArtifact, str](
-            lambda _, one: [UPGRADING] if predates_grants(one.status) else []
-        )
         self._grants = KeyIndex[ModelGrant, GrantSpec](lambda _, grant: [grant.spec])
         informers.artifacts.subscribe(self._artifact_changed)
         informers.grants.subscribe(self._grant_changed)
-        informers.node_stores.subscribe(
-            lambda *_: self._controller.enqueue_all(self._unmigrated.keys(UPGRADING))
-        )
+        informers.node_stores.subscribe(self._store_changed)
         self._settings.subscribe(lambda: self._controller.enqueue_all(informers.artifacts.items()))
 
     def _artifact_changed(
         self, key: Key, old: ModelArtifact | None, new: ModelArtifact | None
     ) -> None:
-        for index in (self._fallbacks, self._listed, self._unmigrated):
-            index.changed(key, old, new)
+        self._fallbacks.changed(key, old, new)
+        self._listed.changed(key, old, new)
         self._controller.enqueue(key)
-        for digest in _vouches_for(old) ^ _vouches_for(new):
+        for digest, _ in _vouches_for(old) ^ _vouches_for(new):
             self._controller.enqueue_all(self._fallbacks.keys(digest))
 
     def _grant_changed(self, key: Key, old: ModelGrant | None, new: ModelGrant | None) -> None:
         self._grants.changed(key, old, new)
         for grant in filter(None, (old, new)):
             self._controller.enqueue_all(self._fallbacks.keys(grant.spec.manifest_digest))
+
+    def _store_changed(
+        self, _key: Key, old: NodeModelStore | None, new: NodeModelStore | None
+    ) -> None:
+        for digest, _ in _copies_on(old).items() ^ _copies_on(new).items():
+            self._controller.enqueue_all(self._fallbacks.keys(digest))
 
     def _reconcile(self, key: Key) -> None:
         namespace, name = key
@@ -104,23 +104,17 @@ class Entitlements(Reconciler):
             filter(None, (made, *map(self._informers.grants.get, names))),
             trusts_digests=TRUST_EXPECTED_DIGEST.value(self._settings.values()),
         )
-        upgrading = predates_grants(status) and not made and not self._has_evidence(artifact)
+        upgrading = not made and self._is_owed(artifact) is None
         condition = withheld_condition(artifact, found, upgrading=upgrading)
         return with_condition(status, condition, self._clock.now())
 
-    def _has_evidence(self, artifact: ModelArtifact) -> bool:
-        """Return whether a model has copies, and all of them are reported by new plugins.
-
-        A node lists no copies while its disk is away, so their absence decides nothing.
-        """
-        reported = {copy.was_open is not None for copy in self._copies(artifact)}
-        return reported == {True}
-
-    def _is_owed(self, artifact: ModelArtifact) -> bool:
-        """Return whether an artifact relied on an import of an earlier release."""
-        return predates_grants(artifact.status) and was_imported(
-            list(self._copies(artifact)), list(self._listed_artifacts(artifact))
-        )
+    def _is_owed(self, artifact: ModelArtifact) -> bool | None:
+        """Return whether the upgrade owes an artifact a grant, or None if that is not yet known."""
+        if not predates_grants(artifact.status):
+            return False
+        stores = self._informers.node_stores.items().values()
+        copies = (_copies_on(store).get(artifact.spec.expected_digest) for store in stores)
+        return was_imported(list(filter(None, copies)), list(self._listed_artifacts(artifact)))
 
     def _listed_artifacts(self, artifact: ModelArtifact) -> Iterator[ModelArtifact]:
         """Yield the artifacts for which a source has listed the same digest, revoked ones too."""
@@ -128,16 +122,17 @@ class Entitlements(Reconciler):
             if other := self._informers.artifacts.get(name, namespace):
                 yield other
 
-    def _copies(self, artifact: ModelArtifact) -> Iterator[HeldCopy]:
-        for store in self._informers.node_stores.items().values():
-            yield from _copies_on(store, artifact.spec.expected_digest)
 
-
-def _copies_on(store: NodeModelStore, digest: str) -> Iterator[HeldCopy]:
-    reported = store.status.formerly_open
-    for entry in store.status.models.possibly_stale:
-        if entry.digest == digest and entry.state is ModelState.READY:
-            yield HeldCopy(entry.source, None if reported is None else digest in reported)
+def _copies_on(store: NodeModelStore | None) -> dict[str, HeldCopy]:
+    """Return a node's whole copies by digest."""
+    if store is None:
+        return {}
+    opened = store.status.formerly_open
+    return {
+        entry.digest: HeldCopy(entry.source, None if opened is None else entry.digest in opened)
+        for entry in store.status.models.possibly_stale
+        if entry.state is ModelState.READY
+    }
 
 
 def _spec_for(artifact: ModelArtifact) -> GrantSpec:
@@ -149,7 +144,8 @@ def _digests(artifact: ModelArtifact, *, fallback: bool) -> set[str]:
     return {status.digest} if status.digest and status.is_fallback == fallback else set()
 
 
-def _vouches_for(artifact: ModelArtifact | None) -> set[str]:
+def _vouches_for(artifact: ModelArtifact | None) -> set[tuple[str, bool]]:
+    """Return the digest that an artifact confirms, if any, and whether for all namespaces."""
     if artifact is None or not artifact.status.is_resolved:
         return set()
-    return _digests(artifact, fallback=False)
+    return {(digest, not artifact.secret_name) for digest in _digests(artifact, fallback=False)}
