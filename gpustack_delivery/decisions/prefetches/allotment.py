@@ -15,6 +15,8 @@ TTL would carry the model across the whole pool.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from itertools import chain
 from typing import Final
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
@@ -122,8 +124,9 @@ def allot(requests: Sequence[Request], last: Mapping[str, Share]) -> dict[str, S
         for one in requests
     ]
     allotted: dict[str, set[str]] = {one.prefetch.metadata.name: set() for one in requests}
-    for request, node, is_new in _by_precedence(requests, last):
-        if budget.take(request, node, spare_copies=len(request.lapsed) if is_new else 0):
+    for request, node, claim in _by_precedence(requests, last):
+        spare_copies = len(request.lapsed) if claim is _Claim.NEW else 0
+        if budget.take(request, node, spare_copies=spare_copies):
             allotted[request.prefetch.metadata.name].add(node)
     return {
         name: _share(request, frozenset(nodes))
@@ -159,33 +162,47 @@ def _share(request: Request, allotted: NodeNames) -> Share:
     )
 
 
-def _by_precedence(
-    requests: Sequence[Request], last: Mapping[str, Share]
-) -> Iterator[tuple[Request, str, bool]]:
-    """Yield every wanted copy, in the order in which copies get a place, and whether it is new.
+class _Claim(Enum):
+    """Why a copy should get a place in the budget, the strongest reason first.
 
-    First come those that had a place. A new leader has no previous shares, and recognises them by
-    their pins, and next by the nodes' reports. Those may be another namespace's doing, so
-    prefetches whose status says that they did not fit go last among equals. Dead nodes without
-    a copy get only what is left.
+    A new leader has no previous shares. It recognises the copies that had a place by their pins,
+    and next by the nodes' reports.
     """
-    ranks: tuple[list[tuple[Request, str, bool]], ...] = ([], [], [], [], [])
+
+    HAD_PLACE = auto()
+    PINNED = auto()
+    REPORTED = auto()
+    NEW = auto()
+
+
+type _Copy = tuple[Request, str, _Claim]
+"""A prefetch, one of its nodes, and its claim to a place there."""
+
+
+def _by_precedence(requests: Sequence[Request], last: Mapping[str, Share]) -> Iterator[_Copy]:
+    """Return every wanted copy with its claim, in the order in which copies get a place.
+
+    Dead nodes without a copy get only what is left. A pin or a report may be another namespace's
+    doing, so prefetches whose status says that they did not fit go last among equal claims.
+    """
+    by_claim: dict[_Claim, list[_Copy]] = {claim: [] for claim in _Claim}
+    on_dead_nodes: list[_Copy] = []
     for request in sorted(requests, key=lambda one: (_was_short(one), one.prefetch.metadata.name)):
         kept = _kept(request, last.get(request.prefetch.metadata.name))
-        pinned = request.pinned_now if request.pins else frozenset()
         ready = {node for node, one in request.entries.items() if one.state is ModelState.READY}
-        held = frozenset(request.entries)
-        left = request.wanted
-        new = left - kept - pinned - held
-        idle = request.dead - held
-        groups = (kept - idle, pinned - idle, held, new - idle, idle)
-        for rank, nodes in zip(ranks, groups, strict=True):
-            found = left & nodes
-            ordered = (*sorted(found & ready), *sorted(found - ready))
-            rank += [(request, node, node in new) for node in ordered]
-            left -= found
-    for rank in ranks:
-        yield from rank
+        for node in (*sorted(request.wanted & ready), *sorted(request.wanted - ready)):
+            claim = _claim(request, node, kept)
+            is_dead = node in request.dead and node not in request.entries
+            (on_dead_nodes if is_dead else by_claim[claim]).append((request, node, claim))
+    return chain(*by_claim.values(), on_dead_nodes)
+
+
+def _claim(request: Request, node: str, kept: NodeNames) -> _Claim:
+    if node in kept:
+        return _Claim.HAD_PLACE
+    if request.pins and node in request.pinned_now:
+        return _Claim.PINNED
+    return _Claim.REPORTED if node in request.entries else _Claim.NEW
 
 
 def _kept(request: Request, last: Share | None) -> NodeNames:
