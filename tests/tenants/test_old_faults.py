@@ -15,6 +15,7 @@ from gpustack_delivery.sources import huggingface
 from gpustack_delivery.store.owner.handler import Handler
 from gpustack_delivery.worker.admission import pods
 from gpustack_delivery.worker.controllers import shares
+from gpustack_delivery.worker.controllers.imports.grants import Grants
 from tests.mutants.seams import Mutation, Patch, do_nothing, never, replacing, wrapping
 from tests.tenants.history import POOLS, history
 
@@ -54,6 +55,10 @@ def ignores_grants(artifact, artifacts, _grants, *, trusts_digests):
     return entitlement(artifact, artifacts, (), trusts_digests=trusts_digests)
 
 
+def leaves_rights_to_the_next_tenant(patch: Patch) -> None:
+    patch.setattr(Grants, "_reconcile", do_nothing)
+
+
 def mounts_while_cut_off(patch: Patch) -> None:
     patch.setattr(Plugin, "_cut_off", do_nothing)
 
@@ -91,6 +96,7 @@ FAULTS = [
     (remembers_rights, "model", 85),
     (opens_imports_to_all, "model", 24),
     (ignores_grants, "denial", 289),
+    (leaves_rights_to_the_next_tenant, "warm-up", 5568),
     (mounts_while_cut_off, "model on a cut-off node", 211),
     (names_nodes_to_anybody, "node's name", 240),
     (prefetches_by_digest_alone, "pin", 273),
