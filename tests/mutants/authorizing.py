@@ -153,7 +153,7 @@ def finds_artifacts_in_any_namespace(original: Any, self: Any, request: Any, *re
 @breaks("NS-AUT-06")
 def serves_every_source(patch: Patch) -> None:
     """Deliberate bug: mount an artifact whose source is a PVC if its digest is in the cache."""
-    patch.setattr(authorization, "RemoteSource", object)
+    patch.setattr(authorization, "CachedSource", object)
 
 
 @breaks("NS-AUT-08")
