@@ -6,10 +6,12 @@ from pathlib import Path
 from typing import Final
 
 from tests.cluster.releases import LATEST_VERSION
-from tests.gate.parts import Part
+from tests.gate.parts import KIND, Part
 from tests.gate.runner import Outcome, Result
 
 FOLDER: Final = Path("docs/checks")
+SHARES: Final = FOLDER / "kind-shares"
+"""Where the reports of the checks on kind wait for each other, which may take several machines."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +55,14 @@ def why_due(check: Part) -> str | None:
         return f"it failed at {record.commit}"
     if record.previous_release != LATEST_VERSION:
         return f"it has not passed since {LATEST_VERSION}"
+    if check in KIND and all(share.exists() for share in shares()):  # a merge would remove them
+        return "the reports of the checks on kind do not agree, so the stored one is not replaced"
     return None
+
+
+def shares() -> list[Path]:
+    """Return where the checks on kind leave their reports, until those are merged."""
+    return [SHARES / f"{check.name}.json" for check in KIND]
 
 
 def _file(check: Part) -> Path:

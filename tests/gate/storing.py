@@ -14,14 +14,12 @@ from tests.gate.runner import output_folder, say
 
 _REPORTS: Final = Path("docs") / submitted.FOLDER
 _ON_KIND: Final = _REPORTS / "gpustack-delivery-cluster.json"
-_SHARES: Final = records.FOLDER / "kind-shares"
-"""Where the reports of the checks on kind wait for each other, which may take several machines."""
 
 
 def store_reports(check: Part) -> bool:
     """Store each report that a check has left, under its folder's name; return if there was any."""
     reports = sorted(output_folder(check).glob("*/report.json"))
-    folder = _SHARES if check in KIND else _REPORTS
+    folder = records.SHARES if check in KIND else _REPORTS
     for report in reports:
         folder.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(report, folder / f"{report.parent.name}.json")
@@ -32,7 +30,7 @@ def store_reports(check: Part) -> bool:
 
 def _merge_shares() -> None:
     """Replace the stored report of the suite on kind, if all of its shares are there and agree."""
-    shares = [_SHARES / f"{check.name}.json" for check in KIND]
+    shares = records.shares()
     if absent := [share.stem for share in shares if not share.exists()]:
         say(f"{_ON_KIND} stays as it is until these have passed: {', '.join(absent)}.")
         return
@@ -43,4 +41,4 @@ def _merge_shares() -> None:
             say(f"{_ON_KIND} stays as it is, because {error}.")
             return
         shutil.copyfile(Path(merged, "report.json"), _ON_KIND)
-    shutil.rmtree(_SHARES)
+    shutil.rmtree(records.SHARES)

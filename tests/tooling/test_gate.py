@@ -332,9 +332,11 @@ def test_the_checks_on_kind_make_one_report_that_names_their_commits(checkout: C
     assert "until these have passed: kind-waits, " in run(0)
     run(1)
     run(2)
-    assert "is of another target" in run(3, version="2")
+    refused = run(3, version="2")
+    assert "is of another target" in refused
+    assert "kind-plugin" in refused.partition("Due before a release:")[2]
     assert submitted.read(docs) == []
-    run(3)
+    assert "kind-" not in run(3).partition("Due before a release:")[2]
     (merged,) = submitted.read(docs)
     assert merged.stem == "gpustack-delivery-cluster"
     assert merged.document["summary"]["passed"] == len(rules)
