@@ -45,13 +45,14 @@ webhooks:
   {{- end }}
   {{- if $.Values.podWebhook.preferWarmNodes }}
   # Second, so that it sees the replaced claims. Never reinvoked, so that a hung worker costs the timeout only once.
-  - name: placement.pods.worker.gpustack.ai
+  # The worker injects a secret path, since the answer names nodes. Keep the name apart from that of a release whose chart
+  # has a path, or Helm's rollback to it would conflict with the worker over that field.
+  - name: warm-nodes.pods.worker.gpustack.ai
     admissionReviewVersions: [v1]
     clientConfig:
       service:
         name: {{ $name }}-worker
         namespace: {{ $.Release.Namespace | quote }}
-        path: /placement
         port: 443
     failurePolicy: Ignore
     matchPolicy: Equivalent

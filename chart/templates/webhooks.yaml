@@ -110,14 +110,13 @@ webhooks:
         operations: [CREATE, UPDATE]
         resources: [modelartifacts, modelstorebindings, modelprefetches]
         scope: Namespaced
-  # Never denies; only warns about Pods that still mount the deleted artifact.
-  - name: modelartifacts-deletion.validate.worker.gpustack.ai
+  # Never denies; only warns about Pods that still mount the deleted artifact. The worker injects a secret path, as for warm-nodes.
+  - name: modelartifacts-in-use.validate.worker.gpustack.ai
     admissionReviewVersions: [v1]
     clientConfig:
       service:
         name: {{ $name }}-worker
         namespace: {{ .Release.Namespace | quote }}
-        path: /validate
         port: 443
     failurePolicy: Ignore
     matchPolicy: Equivalent

@@ -24,6 +24,7 @@ from gpustack_delivery.net.rate_limits import RateLimits
 from gpustack_delivery.net.slow_servers import SlowServers
 from gpustack_delivery.ports import ApiForwarder, Clock, Kube, PluginDownloads
 from gpustack_delivery.waiting import ClockEvent
+from gpustack_delivery.worker.admission.callers import SecretPaths
 from gpustack_delivery.worker.admission.lookups import Lookups
 from gpustack_delivery.worker.admission.pods import WarmNodes
 from gpustack_delivery.worker.admission.prefetches import PrefetchAdmission
@@ -35,7 +36,10 @@ from gpustack_delivery.worker.certificates import (
     ServingCertificate,
     SharedSecret,
 )
-from gpustack_delivery.worker.controllers.ca_bundles import inject_ca_into_webhooks
+from gpustack_delivery.worker.controllers.ca_bundles import (
+    inject_ca_into_webhooks,
+    webhook_configurations,
+)
 from gpustack_delivery.worker.identity import discover_username
 from gpustack_delivery.worker.leader_term import LeaderTerm
 from gpustack_delivery.worker.metrics import WorkerMetrics
@@ -113,11 +117,13 @@ class Worker:
         self._prefetch_admission.nodes.start()
         if options.pod_webhook_configuration:
             self._warm_nodes.start()
+        names = options.webhook_configuration, options.pod_webhook_configuration
         self._webhooks = Webhooks(
             self._lookups,
             self._metrics,
             self._prefetch_admission,
             self._warm_nodes,
+            SecretPaths(webhook_configurations(*names)),
             worker_username=username,
             plugin_username=options.plugin_username,
             namespace=options.namespace,

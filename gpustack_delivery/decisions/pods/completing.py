@@ -1,12 +1,11 @@
-"""Fills in the artifact's UID and digest in a Pod's inline volumes.
+"""Completes a Pod's inline volumes that have `artifact`, but lack its UID or its digest.
 
-The values come from the named artifact in the Pod's namespace. Existing values are never changed. A
-Pod with a wrong value is denied here, because the node would refuse the mount and a Pod's volumes
-are immutable.
+Such a volume gets `artifactName` instead, and the artifact's Secret. It does not get the digest,
+because the webhook cannot know who asks. A Pod with a wrong UID or digest is denied here, since a
+Pod's volumes are immutable.
 
-A volume that has both values is skipped, which makes the mutation idempotent. A volume with
-`artifactName` is skipped too, because it must keep working if the artifact is recreated with a new
-UID. None of this is authorization: the node does that at mount time.
+The result has no `artifact`, which makes the mutation idempotent. None of this is authorization:
+the node does that at mount time.
 """
 
 from collections.abc import Mapping
@@ -67,14 +66,13 @@ def incomplete_volumes(pod: Mapping[str, Any]) -> tuple[IncompleteVolume, ...]:
         if ours and len(given) < 2:
             has_secret = source.get(_SECRET_REF) is not None
             name = attributes[ATTRIBUTE_ARTIFACT]
-            read = read_attributes(attributes)
-            problem = read.problem if read.by_name else None
+            problem = read_attributes(attributes).problem
             found.append(IncompleteVolume(index, name, given, has_secret, problem))
     return tuple(found)
 
 
 def name_denial(volume: IncompleteVolume) -> Denial | None:
-    """Return a denial if the artifact's name is invalid, or the volume also has `artifactName`."""
+    """Return a denial if the artifact's name or another of the volume's attributes is invalid."""
     if volume.problem:
         return Denial(volume.field, volume.problem)
     problem = object_name_problem(volume.artifact)
@@ -87,7 +85,7 @@ def name_denial(volume: IncompleteVolume) -> Denial | None:
 def complete(
     volume: IncompleteVolume, artifact: ModelArtifact | None, namespace: str
 ) -> list[Json] | Denial:
-    """Return the JSON patch that adds a volume's missing UID, digest and Secret, or a denial.
+    """Return the JSON patch that gives a volume `artifactName` and its Secret, or a denial.
 
     Args:
         volume: the volume; its artifact name is valid.
@@ -119,15 +117,15 @@ def complete(
     wanted = {ATTRIBUTE_UID: artifact.metadata.uid, ATTRIBUTE_DIGEST: resolved.manifest_digest}
     for key, value in volume.given.items():
         if value != wanted[key]:
-            message = (
-                f"the ModelArtifact {name} has another {key}: leave it out, and it is filled in"
-            )
+            message = f"the ModelArtifact {name} has another {key}: leave it out"
             return Denial(f"{volume.field}.{key}", message)
+    attributes = f"{volume.path}/volumeAttributes"
     patch: list[Json] = [
-        {"op": "add", "path": f"{volume.path}/volumeAttributes/{key}", "value": value}
-        for key, value in wanted.items()
-        if key not in volume.given
+        {"op": "remove", "path": f"{attributes}/{ATTRIBUTE_ARTIFACT}"},
+        {"op": "add", "path": f"{attributes}/{ATTRIBUTE_NAME}", "value": name},
     ]
+    if ATTRIBUTE_UID in volume.given:
+        patch.append({"op": "remove", "path": f"{attributes}/{ATTRIBUTE_UID}"})
     if source.secret_name and not volume.has_secret:
         named = {"name": source.secret_name}
         patch.append({"op": "add", "path": f"{volume.path}/{_SECRET_REF}", "value": named})

@@ -8,6 +8,9 @@ webhook does not look like a working check.
 paths, `/claims` and `/placement`. A new mutation needs one too: below `/mutate`, a worker that
 does not know it, as during an upgrade, would admit the Pod unchanged.
 
+Anybody who reaches the port can send a review. So no answer holds a digest, and those that say
+where a model is or which Pods use it need a path that only the API server knows.
+
 Lookups end before the webhook's timeout, so that the client sees our error message.
 """
 
@@ -41,6 +44,7 @@ from gpustack_delivery.errors import KubeError
 from gpustack_delivery.httpd import Request, Response
 from gpustack_delivery.kube.objects import get_artifact, get_or_none
 from gpustack_delivery.ports import Kube
+from gpustack_delivery.worker.admission.callers import SecretPaths
 from gpustack_delivery.worker.admission.deletions import deletion_warnings
 from gpustack_delivery.worker.admission.lookups import LookupGroup, Lookups, PendingResult
 from gpustack_delivery.worker.admission.pods import WarmNodes, label_suspect, replace_claims
@@ -85,6 +89,7 @@ class Webhooks:
         observer: ReviewObserver,
         prefetch_admission: PrefetchAdmission,
         warm_nodes: WarmNodes,
+        secret_paths: SecretPaths,
         *,
         worker_username: str,
         plugin_username: str,
@@ -93,6 +98,7 @@ class Webhooks:
     ) -> None:
         self._lookups = lookups
         self._warm_nodes = warm_nodes
+        self._secret_paths = secret_paths
         self._completes_volumes = completes_volumes
         self._plugin_username = plugin_username
         self._namespace = namespace
@@ -124,6 +130,10 @@ class Webhooks:
             return Response.text(400, "invalid AdmissionReview")
         lookups = self._lookups.open(response_timeout_seconds(request.query))
         route = request.path.split("/")[1]
+        is_confidential = route == "placement" or _deletes_artifact(review)
+        if is_confidential and not self._secret_paths.admits(request.path, lookups):
+            self._observer.reviewed(review.rbac_resource or "other", "failed")
+            return Response.text(403, "this review needs the path in its webhook's configuration")
         if route == "validate":
             return _review_response(review, self._validate(review, lookups))
         return _review_response(review, self._mutate(route, review, lookups))
@@ -162,7 +172,7 @@ class Webhooks:
 
     def _validate(self, review: Review, lookups: LookupGroup) -> Json:
         resource = review.rbac_resource or "other"
-        if resource == "modelartifacts" and review.operation == "DELETE":
+        if _deletes_artifact(review):
             self._observer.reviewed(resource, "allowed")
             artifact = Metadata.from_wire(review.old)  # a deletecollection has no review.name
             warnings = deletion_warnings(artifact, lookups)
@@ -191,7 +201,7 @@ class Webhooks:
         return _refused(500, "InternalError", f"the worker cannot validate this now: {error}")
 
     def _complete_volumes(self, review: Review, lookups: LookupGroup) -> list[Json]:
-        """Return the patch that fills in the Pod's model volumes that name only their artifact.
+        """Return the patch that completes the Pod's model volumes that name only their artifact.
 
         Raises:
             DeniedError: for all volumes whose artifact cannot be mounted.
@@ -234,6 +244,10 @@ class Webhooks:
             return verdict
         pod = lookups.submit(lambda kube: _find_pod(kube, verdict.name, self._namespace))()
         return bound_pod_denials(verdict, pod, review.name)
+
+
+def _deletes_artifact(review: Review) -> bool:
+    return (review.rbac_resource, review.operation) == ("modelartifacts", "DELETE")
 
 
 def _start_completion(

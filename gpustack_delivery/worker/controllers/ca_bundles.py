@@ -2,7 +2,7 @@
 
 The chart does not know the certificate, and an upgrade may reset the bundle. So every replica
 injects the CA before it serves a certificate, and the leader again every minute. A missing
-configuration is ignored.
+configuration is ignored. The same write adds the secret paths of `admission.callers`.
 """
 
 import logging
@@ -19,6 +19,7 @@ from gpustack_delivery.errors import ConflictError
 from gpustack_delivery.kube.informer import Key
 from gpustack_delivery.kube.objects import get_or_none
 from gpustack_delivery.ports import Kube
+from gpustack_delivery.worker.admission.callers import with_secret_path
 from gpustack_delivery.worker.certificates import bundle_with
 from gpustack_delivery.worker.controllers import ControllerContext, Reconciler
 
@@ -29,12 +30,10 @@ _CONFIGURATIONS: Final = {kind.plural: kind for kind in (MUTATING_WEBHOOKS, VALI
 _log = logging.getLogger(__name__)
 
 
-def _keys(name: str, of_pods: str) -> list[Key]:
-    """Return the resource plural and the name of each of the worker's webhook configurations."""
-    keys = [(plural, name) for plural in _CONFIGURATIONS]
-    if of_pods:
-        keys.append((MUTATING_WEBHOOKS.plural, of_pods))
-    return keys
+def webhook_configurations(name: str, of_pods: str) -> list[tuple[Resource, str]]:
+    """Return the resource and the name of each of the worker's webhook configurations."""
+    named = (MUTATING_WEBHOOKS, name), (VALIDATING_WEBHOOKS, name), (MUTATING_WEBHOOKS, of_pods)
+    return [(resource, each) for resource, each in named if each]
 
 
 def inject_ca_into_webhooks(kube: Kube, name: str, ca_pem: str, of_pods: str = "") -> None:
@@ -45,10 +44,10 @@ def inject_ca_into_webhooks(kube: Kube, name: str, ca_pem: str, of_pods: str = "
     Raises:
         KubeError: one cannot be read or written.
     """
-    for plural, each in _keys(name, of_pods):
+    for resource, each in webhook_configurations(name, of_pods):
         for left in reversed(range(_ATTEMPTS)):
             try:
-                inject_ca(kube, _CONFIGURATIONS[plural], each, ca_pem)
+                inject_ca(kube, resource, each, ca_pem)
                 break
             except ConflictError:  # another replica was faster, perhaps with another certificate
                 if not left:
@@ -62,7 +61,7 @@ def inject_ca(kube: Kube, resource: Resource, name: str, ca_pem: str) -> None:
         return
     webhooks = configuration.get("webhooks") or []
     updated = [
-        webhook | {"clientConfig": _with_ca(webhook["clientConfig"], ca_pem)}
+        with_secret_path(webhook | {"clientConfig": _with_ca(webhook["clientConfig"], ca_pem)})
         for webhook in webhooks
     ]
     if updated != webhooks:
@@ -82,7 +81,8 @@ class CaBundleWriter(Reconciler):
     def __init__(
         self, context: ControllerContext, name: str, ca_pem: Callable[[], str], of_pods: str = ""
     ) -> None:
-        super().__init__(context, "trust", threads=1, initial_keys=lambda: _keys(name, of_pods))
+        keys = [(kind.plural, each) for kind, each in webhook_configurations(name, of_pods)]
+        super().__init__(context, "trust", threads=1, initial_keys=lambda: keys)
         self._ca_pem = ca_pem
 
     def _reconcile(self, key: Key) -> float | None:

@@ -1,4 +1,4 @@
-"""The webhook that adds an artifact's UID and digest to a Pod's volume, in a full installation."""
+"""The webhook that completes a Pod's volume, in a full installation."""
 
 import http.client
 import json
@@ -13,7 +13,6 @@ from emulator.contracts import Json
 from gpustack_delivery.worker import operator
 from spec_tests.observe import fetch
 from tests.unit.installed.installation import (
-    API,
     FILES,
     NAMESPACE,
     Installation,
@@ -64,15 +63,9 @@ def pod(name: str, *artifacts: str, namespace: str = "team-a", **attributes: str
 
 
 def test_a_pod_that_names_only_its_artifact_is_mounted(installation: Installation) -> None:
-    """The stored Pod has the artifact's UID and digest, and sees its files."""
-    client = installation.cluster.client
-    found = client.get(API, "ModelArtifact", "tiny", namespace="team-a")
-    stored = client.create(pod("mounted", "tiny"))
-    assert stored["spec"]["volumes"][0]["csi"]["volumeAttributes"] == {
-        "artifact": "tiny",
-        "artifactUID": found["metadata"]["uid"],
-        "manifestDigest": found["status"]["resolved"]["manifestDigest"],
-    }
+    """The stored Pod has `artifactName`, and sees its files."""
+    stored = installation.cluster.client.create(pod("mounted", "tiny"))
+    assert stored["spec"]["volumes"][0]["csi"]["volumeAttributes"] == {"artifactName": "tiny"}
     assert installation.files(stored) == FILES
 
 

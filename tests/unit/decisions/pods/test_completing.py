@@ -1,4 +1,4 @@
-"""How the Pod webhook fills in the UID, digest and Secret of a model volume, or denies the Pod."""
+"""How the Pod webhook completes a model volume, or denies the Pod."""
 
 from typing import Any
 
@@ -69,8 +69,8 @@ def test_other_volumes_are_left_alone(body: Json) -> None:
 def test_a_volume_that_names_its_artifact_is_completed() -> None:
     base = "/spec/volumes/1/csi"
     assert patched(pod(NAME_ONLY)) == [
-        {"op": "add", "path": f"{base}/volumeAttributes/artifactUID", "value": "u-1"},
-        {"op": "add", "path": f"{base}/volumeAttributes/manifestDigest", "value": DIGEST},
+        {"op": "remove", "path": f"{base}/volumeAttributes/artifact"},
+        {"op": "add", "path": f"{base}/volumeAttributes/artifactName", "value": "tiny"},
     ]
     assert [volume.index for volume in incomplete_volumes(pod(COMPLETE, NAME_ONLY, NAME_ONLY))] == [
         2,
@@ -78,12 +78,20 @@ def test_a_volume_that_names_its_artifact_is_completed() -> None:
     ]
 
 
-@pytest.mark.parametrize("missing", ["artifactUID", "manifestDigest"])
-def test_only_the_missing_attribute_is_added(missing: str) -> None:
-    half = {key: value for key, value in COMPLETE.items() if key != missing}
-    (step,) = patched(pod(half))
-    assert step["path"].rpartition("/")[2] == missing
-    assert step["value"] == COMPLETE[missing]
+def test_a_given_digest_stays_and_a_given_uid_goes() -> None:
+    """The plugin would refuse a UID beside `artifactName`."""
+    plain = patched(pod(NAME_ONLY))
+    assert patched(pod(NAME_ONLY | {"manifestDigest": DIGEST})) == plain
+    removal = {"op": "remove", "path": "/spec/volumes/1/csi/volumeAttributes/artifactUID"}
+    assert patched(pod(NAME_ONLY | {"artifactUID": "u-1"})) == [*plain, removal]
+
+
+def test_an_unknown_attribute_is_denied() -> None:
+    """The plugin would refuse it beside `artifactName`."""
+    (volume,) = incomplete_volumes(pod(NAME_ONLY | {"layot": "Files"}))
+    denial = name_denial(volume)
+    assert denial is not None
+    assert "did you mean layout?" in denial.message
 
 
 @pytest.mark.parametrize("given", ["artifactUID", "manifestDigest"])

@@ -6,7 +6,7 @@ import pytest
 
 from gpustack_delivery.api_types.artifact import FINALIZER
 from gpustack_delivery.api_types.consumers import MODEL_DEPLOYMENTS
-from gpustack_delivery.api_types.resources import PODS
+from gpustack_delivery.api_types.resources import PODS, VALIDATING_WEBHOOKS
 from gpustack_delivery.errors import UnreachableError
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import SteppedClock
@@ -73,7 +73,12 @@ def warnings_of_deletion(client: WebhookClient) -> list[str]:
     """Review the deletion of team/qwen and return the warnings."""
     metadata = {"name": "qwen", "namespace": "team", "finalizers": [FINALIZER]}
     old = {"metadata": metadata}
-    response = client.review("modelartifacts", namespace="team", operation="DELETE", old=old)
+    service = {"path": "/validate/secret/modelartifacts"}
+    webhook = {"failurePolicy": "Ignore", "clientConfig": {"service": service}}
+    client.kube.put(VALIDATING_WEBHOOKS, {"metadata": {"name": "ours"}, "webhooks": [webhook]})
+    response = client.review(
+        "modelartifacts", path="/validate/secret", namespace="team", operation="DELETE", old=old
+    )
     assert response["allowed"]
     return list(response["warnings"])
 

@@ -3,8 +3,9 @@
 import json
 from typing import Any
 
-from gpustack_delivery.api_types.resources import GROUP, Json
+from gpustack_delivery.api_types.resources import GROUP, VALIDATING_WEBHOOKS, Json
 from gpustack_delivery.httpd import Headers, Request
+from gpustack_delivery.worker.admission.callers import SecretPaths
 from gpustack_delivery.worker.admission.lookups import Lookups
 from gpustack_delivery.worker.admission.pods import WarmNodes
 from gpustack_delivery.worker.admission.prefetches import PrefetchAdmission
@@ -30,6 +31,7 @@ class WebhookClient:
             self,
             prefetches,
             WarmNodes(kube, clock, prefetches.nodes),
+            SecretPaths([(VALIDATING_WEBHOOKS, "ours")]),
             worker_username=WORKER,
             plugin_username=PLUGIN,
             namespace=NAMESPACE,
