@@ -10,9 +10,11 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from datetime import UTC
 from email.utils import parsedate_to_datetime
 from enum import Enum, auto
+from math import inf
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -26,22 +28,48 @@ _PARAMETER: Final = re.compile(r"\b(r|t|remaining|reset)\s*=\s*(\d{1,12})\b")
 _SECONDS: Final = re.compile(r'[\s"]*(\d{1,20}(?:\.\d+)?)\s*s?[\s"]*(?:,.*)?')
 _EPOCH: Final = 10**9  # a larger reset value is a Unix time, not a duration
 _TOO_MANY_REQUESTS: Final = 429
-_RESERVE: Final = 0.25
-_can_wait: Final = ContextVar("can_wait", default=False)
+_QUOTA: Final = re.compile(r"\bq\s*=\s*(\d{1,12})\b")
+
+type _Bucket = tuple[str, bool, int]
+
+
+@dataclass(slots=True)
+class Reserve:
+    """The share of each rate limit that one operation leaves to others.
+
+    Attributes:
+        wait_seconds: the time until a limit resets, if the operation was held back for the reserve.
+        begun: the limits under which it has sent a request.
+    """
+
+    share: float
+    wait_seconds: float = 0.0
+    begun: set[_Bucket] = field(default_factory=set)
+
+
+_reserve: Final = ContextVar[Reserve | None]("reserve", default=None)
 
 
 @contextmanager
-def leaving_a_reserve() -> Iterator[None]:
-    """Treat a rate limit as exhausted for this thread once only a quarter of it is left.
+def leaving_a_reserve(*, urgent: bool = False) -> Iterator[Reserve]:
+    """Begin no operation on this thread while only a quarter of a rate limit is left.
 
-    Work that can wait then leaves enough requests for new artifacts, and for nodes that share the
-    worker's address.
+    That is for `urgent` work, such as a new artifact, which in turn leaves a tenth to the nodes
+    that share the worker's address or token. An operation that has begun may finish, or one of
+    many requests might never do so.
     """
-    previous = _can_wait.set(True)
-    try:
-        yield
-    finally:
-        _can_wait.reset(previous)
+    reserve = Reserve(0.1 if urgent else 0.25)
+    with _reserve.set(reserve):
+        yield reserve
+
+
+@dataclass(frozen=True, slots=True)
+class _Window:
+    """What a server last said of a limit. Unless it states `limit`, that is the most ever left."""
+
+    limit: float = 0.0
+    remaining: float = 0.0
+    ends: float = -inf
 
 
 class Exceeded(Enum):
@@ -126,23 +154,26 @@ class RateLimits:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._until: dict[tuple[str, bool, int], float] = {}
-        self._scarce_until: dict[tuple[str, bool, int], float] = {}
-        # The most requests that were said to remain, since not every server states its limit.
-        self._most: dict[tuple[str, bool, int], float] = {}
+        self._until: dict[_Bucket, float] = {}
+        self._windows: dict[_Bucket, _Window] = {}
 
     def left(self, url: str, token: Credential) -> float:
         """Return the seconds until a request to a URL is allowed, or 0."""
         key = _bucket(url, token)
         with self._lock:
             now = self._clock.monotonic()
-            for ends in (self._until, self._scarce_until):
-                if ends.get(key, now) <= now:
-                    ends.pop(key, None)
-            until = self._until.get(key, now)
-            if _can_wait.get():
-                until = max(until, self._scarce_until.get(key, now))
-        return until - now
+            if self._until.get(key, now) > now:
+                return self._until[key] - now
+            self._until.pop(key, None)
+            window = self._windows.get(key, _Window())
+        reserve = _reserve.get()
+        if reserve is None or key in reserve.begun:
+            return 0.0
+        if window.ends > now and window.remaining <= window.limit * reserve.share:
+            reserve.wait_seconds = window.ends - now
+            return reserve.wait_seconds
+        reserve.begun.add(key)
+        return 0.0
 
     def record(self, url: str, token: Credential, status: int, headers: Mapping[str, str]) -> float:
         """Note a response's rate limit headers, and return the seconds that they ask to wait."""
@@ -152,21 +183,21 @@ class RateLimits:
         if seconds and for_all and exceeded(headers) is not Exceeded.OPEN_REQUESTS:
             with self._lock:
                 self._until[_bucket(url, token)] = self._clock.monotonic() + seconds
-        self._note_scarcity(_bucket(url, token), headers)
+        self._note_window(_bucket(url, token), headers)
         return seconds
 
-    def _note_scarcity(self, key: tuple[str, bool, int], headers: Mapping[str, str]) -> None:
+    def _note_window(self, key: _Bucket, headers: Mapping[str, str]) -> None:
         remaining = min((float(left) for left, _ in _windows(headers)), default=None)
-        if remaining is None or not _can_wait.get():
+        if remaining is None:
             return
+        stated = min(map(float, _QUOTA.findall(headers.get("RateLimit-Policy", ""))), default=0.0)
+        ends = self._clock.monotonic() + requested_pause(headers, self._clock.now(), remaining)
         with self._lock:
-            most = self._most[key] = max(self._most.get(key, 0.0), remaining)
-            if remaining <= most * _RESERVE:
-                pause = requested_pause(headers, self._clock.now(), remaining)
-                self._scarce_until[key] = self._clock.monotonic() + pause
+            limit = stated or max(self._windows.get(key, _Window()).limit, remaining)
+            self._windows[key] = _Window(limit, remaining, ends)
 
 
-def _bucket(url: str, token: Credential) -> tuple[str, bool, int]:
+def _bucket(url: str, token: Credential) -> _Bucket:
     """Return a request's rate limit bucket: server, API or download, and credential."""
     parts = urlsplit(url)
     # Neither /api/resolve-cache/ nor a file in a folder named api is the API.

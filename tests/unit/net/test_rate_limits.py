@@ -17,6 +17,7 @@ from tests.unit.origin import Origin, ReceivedRequest, ResponseWriter
 NOW = 1_000_000.0
 LATE = formatdate(2e9, usegmt=True)  # the server's clock differs from ours
 COMMIT = "0" * 40
+MODELS = "https://hub.example/api/models"
 
 
 @pytest.mark.parametrize(
@@ -109,14 +110,32 @@ def test_a_successful_response_can_exhaust_the_limit() -> None:
     http.close()
 
 
-def test_work_that_can_wait_leaves_a_quarter_of_the_limit() -> None:
+@pytest.mark.parametrize(("urgent", "expected"), [(False, 76), (True, 91)])
+def test_an_operation_leaves_a_reserve(*, urgent: bool, expected: int) -> None:
     clock = SteppedClock()
-    limits, url, sent = RateLimits(clock), "https://hub.example/api/models", 0
-    with leaving_a_reserve():
-        while not limits.left(url, None):
-            sent += 1
-            limits.record(url, None, 200, {"RateLimit": f'"api";r={101 - sent};t=60'})
-    assert (sent, limits.left(url, None)) == (76, 0)
+    limits, sent = RateLimits(clock), 0
+
+    def wait() -> float:
+        with leaving_a_reserve(urgent=urgent) as reserve:
+            assert limits.left(MODELS, None) == reserve.wait_seconds
+        return reserve.wait_seconds
+
+    while not wait():
+        sent += 1
+        limits.record(MODELS, None, 200, {"RateLimit": f'"api";r={101 - sent};t=60'})
+    assert (sent, wait(), limits.left(MODELS, None)) == (expected, 61, 0)
     clock.advance(61)
+    assert wait() == 0
+
+
+def test_a_new_leader_knows_the_reserve_and_finishes_what_it_has_begun() -> None:
+    limits = RateLimits(SteppedClock())
+    policy = '"fixed window";"api";q=500;w=300'
     with leaving_a_reserve():
-        assert limits.left(url, None) == 0
+        assert limits.left(MODELS, None) == 0
+        limits.record(
+            MODELS, None, 200, {"RateLimit": '"api";r=124;t=9', "RateLimit-Policy": policy}
+        )
+        assert limits.left(MODELS, None) == 0
+    with leaving_a_reserve():
+        assert limits.left(MODELS, None) == 10
