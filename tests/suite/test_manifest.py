@@ -14,6 +14,7 @@ from spec_tests.consumers import deploy, instance
 from spec_tests.contract_versions import replaced_rules
 from spec_tests.levels import level_of
 from spec_tests.registry import load as load_rules
+from spec_tests.rule_sources import marked_tests
 from spec_tests.targets import Unsupported
 from spec_tests.targets.cluster.installed import Installed
 from spec_tests.targets.manifest import (
@@ -62,6 +63,10 @@ def test_the_operators_manifest_expects_failures_only_of_applicable_rules():
     assert {*expected, *replaced} <= load_rules(ROOT / "spec_tests").rules.keys()
     assert expected.keys().isdisjoint(replaced)
     assert {level_of(rule) for rule in expected} <= set(manifest.levels)
+    tests = marked_tests(ROOT)
+    for rule, entry in expected.items():
+        named = {name.partition("[")[0] for name in entry["tests"]}
+        assert named <= {place.function for place in tests[rule]}, rule
 
 
 def test_a_file_of_objects_is_parsed_once(tmp_path, monkeypatch):
