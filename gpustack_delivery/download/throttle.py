@@ -57,6 +57,7 @@ class _Meter:
     servers: set[str] = field(default_factory=set)
     size_bytes: int = 0
     open_seconds: float = 0.0
+    latency_seconds: float = 0.0
 
     def end_period(
         self, now: float, ceiling: int, piece_bytes: int, *, has_leftovers: bool, has_peers: bool
@@ -65,14 +66,19 @@ class _Meter:
         if now - self.began < streams.PERIOD_SECONDS / 2:
             return
         period = streams.Period(
-            now - self.began, self.size_bytes, self.open_seconds, has_leftovers, has_peers
+            now - self.began,
+            self.size_bytes,
+            self.open_seconds,
+            has_leftovers,
+            has_peers,
+            self.latency_seconds,
         )
         if self.size_bytes:
             self._move_window(period, ceiling, piece_bytes)
             self.began = now
             self.servers.clear()
             self.size_bytes = 0
-            self.open_seconds = 0.0
+            self.open_seconds = self.latency_seconds = 0.0
         self.periods_alone = streams.periods_alone(
             self.periods_alone,
             period,
@@ -103,12 +109,14 @@ class Throttle:
     Args:
         piece_bytes: the length of the shortest request.
         window: the streams and the rate of the kinds of source that are in use.
+        proven_rate: the bytes per second for which the node may hold memory.
         limits: the limits of the servers that have refused requests, by the sources' name.
         due: when the current period ends; never, if no request has been sent in it.
     """
 
     piece_bytes: int
     window: streams.Window = field(default_factory=streams.Window)
+    proven_rate: float = 0.0
     limits: dict[str, streams.ServerLimit] = field(default_factory=dict)
     due: float = inf
     _open: dict[RunningRequest, _Open] = field(default_factory=dict)
@@ -116,6 +124,8 @@ class Throttle:
     _meters: dict[ByteSource, _Meter] = field(default_factory=_new_meters)
     _has_leftovers: bool = False
     _has_peers: bool = False
+    _began: float = inf
+    _received_bytes: int = 0  # since `_began`, from all kinds of source
 
     @property
     def peer_streams(self) -> int:
@@ -133,8 +143,9 @@ class Throttle:
         meter = self._meters[request.stats.source.kind]
         if meter.began == inf:
             meter.began = request.sent_at
-            meter.open_seconds = 0.0
+            meter.open_seconds = meter.latency_seconds = 0.0
         if self.due == inf:
+            self._began = request.sent_at
             self.due = request.sent_at + streams.PERIOD_SECONDS
 
     def end(self, request: RunningRequest, failure: Exception | None, now: float) -> bool:
@@ -145,10 +156,15 @@ class Throttle:
             return self._refused(request, failure, now)
         return False
 
-    def measure(self, now: float, ceiling: int) -> None:
-        """End the current period, and move the window."""
+    def measure(self, now: float, ceiling: int, stored_bytes: int) -> None:
+        """End the current period, in which `stored_bytes` were written and hashed."""
         for request in self._open:
             self._count(request, now)
+        received, stored = (
+            size / (now - self._began) for size in (self._received_bytes, stored_bytes)
+        )
+        self.proven_rate = streams.proven_rate(self.proven_rate, received, stored)
+        self._began, self._received_bytes = now, 0
         busy = {request.stats.source.kind for request in self._open}
         windows = []
         for kind, meter in self._meters.items():
@@ -184,6 +200,9 @@ class Throttle:
         meter.servers.add(name)
         meter.size_bytes += read_bytes - state.counted_bytes
         meter.open_seconds += now - state.counted_at
+        earliest_answer = request.sent_at + request.stats.least_latency_seconds
+        meter.latency_seconds += max(0.0, min(now, earliest_answer) - state.counted_at)
+        self._received_bytes += read_bytes - state.counted_bytes
         state.counted_bytes = read_bytes
         state.counted_at = now
         if request.answered:

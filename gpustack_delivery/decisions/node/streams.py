@@ -2,7 +2,8 @@
 
 The configured concurrency is a ceiling. Below it, a node uses what has been shown to work:
 
-- `Window`: twice the streams that would carry the present rate, if each ran at its best speed.
+- `Window`: twice the streams that would carry the present rate, if each ran at its best speed
+  and waited only the source's least latency for each response.
   While a source limits each connection, the streams keep their speed, and their number doubles.
   Once the link, the disk or the CPU is full, more streams only divide the rate, and it stays.
   If the first streams were enough, the node returns to them for a while. Among peers, it also
@@ -10,7 +11,7 @@ The configured concurrency is a ceiling. Below it, a node uses what has been sho
 - `most_in_chain`: among peers, no more streams than each deliver a piece in ten seconds.
 - `periods_alone`: a node that would lose most of its streams to that keeps the origin to itself.
 - `ServerLimit`: no more requests at a server than it was serving when it refused or ignored one.
-- `memory_bytes`: memory for a second of the rate, beyond what a modest node needs.
+- `memory_bytes`: memory for a second of the `proven_rate`, beyond what a modest node needs.
 
 Nothing here locks, waits or reads a clock. `download.throttle` measures, and applies the results.
 """
@@ -54,9 +55,11 @@ _LONGEST_PERIODS_ALONE: Final = 120
 _GROWING_PERIODS_ALONE: Final = 2
 """A window of slow streams that still grows may turn out to need many."""
 _KEPT: Final = 0.75
-"""The part of the window that outlasts one bad period, such as a pause of the disk."""
+"""The part of the window or the memory that outlasts one bad period, as when the disk pauses."""
 _RATE_SECONDS: Final = 2.0
-"""The rate is averaged over this time, so that a burst into empty buffers earns no memory."""
+"""A window's rate is averaged over this time."""
+_MOST_LATENCY: Final = 0.5
+"""At most this part of a request counts as latency: a tiny body says nothing about the speed."""
 _IGNORED_SECONDS: Final = 2.0
 _IGNORED_LATENCIES: Final = 10
 """A new connection and a redirect take several round trips."""
@@ -75,6 +78,7 @@ class Period:
     Args:
         has_leftovers: whether it began with more open requests than the window now allows.
         has_peers: whether the node has read from a peer since it last had no download.
+        latency_seconds: the part of `open_seconds` in which no response could have begun yet.
     """
 
     seconds: float
@@ -82,6 +86,7 @@ class Period:
     open_seconds: float
     has_leftovers: bool = False
     has_peers: bool = False
+    latency_seconds: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +94,7 @@ class Window:
     """How many streams a node uses, and the measurements that led to that number.
 
     Args:
-        best_speed: the bytes per second of one stream, while the others did not slow it down.
+        best_speed: the bytes per second of one response, while the others did not slow it down.
         rate: the recent bytes per second of all streams together.
         in_vain: for how many periods in a row the streams beyond the first have added nothing,
             or have crowded each other.
@@ -110,13 +115,18 @@ class Window:
 
         A best speed that was measured while something else used the link is too low. Every later
         rate then seems to be the merit of more streams, and only a new measurement can correct it.
+
+        More streams share the memory, so their requests are shorter and spend more time on latency.
+        That must not look like a full link, or the window would stop growing far too early.
         """
         rate = period.size_bytes / period.seconds
         average = self.rate + (rate - self.rate) * min(1.0, period.seconds / _RATE_SECONDS)
-        speed = period.size_bytes / max(period.open_seconds, _SHORTEST_SECONDS)
+        latency_seconds = min(period.latency_seconds, _MOST_LATENCY * period.open_seconds)
+        speed = period.size_bytes / max(period.open_seconds - latency_seconds, _SHORTEST_SECONDS)
         best_speed = max(self.best_speed, speed)
+        needed = rate / best_speed + latency_seconds / period.seconds
         # A larger window is still shrinking, and its best speed may be out of date.
-        adds_nothing = max(rate / best_speed, self.streams / 2) < _GAIN * first
+        adds_nothing = max(needed, self.streams / 2) < _GAIN * first
         is_crowded = speed < min(_CROWDED_PART * best_speed, _CROWDED_BYTES_PER_SECOND)
         in_vain = 0
         if self.streams <= first:
@@ -132,7 +142,7 @@ class Window:
             in_vain = self.in_vain + 1
         if in_vain >= _PERIODS_IN_VAIN:
             return Window(first, speed, average, 0, _REST_SECONDS if adds_nothing else 0.0)
-        streams = round(max(2 * rate / best_speed, _KEPT * self.streams))
+        streams = round(max(2 * needed, _KEPT * self.streams))
         return Window(max(first, min(streams, ceiling)), best_speed, average, in_vain)
 
 
@@ -263,6 +273,15 @@ def after_ignored(others: list[int], limit: ServerLimit | None, now: float) -> S
     if limit and min(others) < limit.admitted:  # fewer requests have not helped
         return None
     return Refusal(1, min(others), serving=True, pause_seconds=_IGNORED_SECONDS).lowered(limit, now)
+
+
+def proven_rate(before: float, received: float, stored: float) -> float:
+    """Return the rate that earns a node memory, after a period with two rates in bytes per second.
+
+    A burst into empty buffers is only received, and one out of full buffers is only stored. What
+    is both counts at once, because the rate from a distant source cannot rise without more memory.
+    """
+    return max(min(received, stored), _KEPT * before)
 
 
 def memory_bytes(rate: float, buffer_pieces: int) -> int:

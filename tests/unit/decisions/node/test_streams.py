@@ -10,6 +10,7 @@ from gpustack_delivery.decisions.node.streams import (
     ServerLimit,
     Window,
     after_ignored,
+    proven_rate,
 )
 
 MB = 1e6
@@ -58,6 +59,32 @@ def test_a_slow_start_is_not_taken_for_a_gain_by_more_streams():
     for rate in (1, 4, 16, 50):
         window = run(window, lambda _, rate=rate: rate * MB, 1)
     assert window.streams == 8
+
+
+def behind_a_latency(window: Window, link: float, memory: float) -> Window:
+    """Run a period with a latency of 100 ms, in which the streams' requests share the memory."""
+    length = memory / window.streams
+    seconds = max(0.1 + length / (67 * MB), memory / link)
+    open_seconds = window.streams / 2
+    size_bytes = int(memory / seconds / 2)
+    period = Period(0.5, size_bytes, open_seconds, latency_seconds=open_seconds * 0.1 / seconds)
+    return window.after(period, 64)
+
+
+@pytest.mark.parametrize(("link", "most"), [(9000, 64), (50, 16)])
+def test_the_latency_of_shorter_requests_is_not_taken_for_a_full_link(link, most):
+    window = Window()
+    streams = [(window := behind_a_latency(window, link * MB, 160 * MB)).streams for _ in range(5)]
+    assert max(streams) == most
+
+
+@pytest.mark.parametrize(
+    ("before", "received", "stored", "proven"),
+    [(450, 900, 850, 850), (400, 720, 400, 400), (450, 450, 770, 450), (2000, 0, 0, 1500)],
+    ids=["faster", "into empty buffers", "out of full buffers", "a pause"],
+)
+def test_a_rate_earns_memory_at_once_unless_it_is_a_burst(before, received, stored, proven):
+    assert proven_rate(before, received, stored) == proven
 
 
 def test_the_window_shrinks_when_the_disk_becomes_the_limit():
