@@ -18,6 +18,9 @@ DOCS: Final = Path(__file__).resolve().parents[1] / "docs"
 STORED: Final = DOCS / "performance.json"
 SCALE: Final = "scale"
 TABLES: Final = {
+    "full size": tuple(
+        f"full size, {case}" for case in ("4 shards", "14 shards", "one file", "no limit", "no SHA")
+    ),
     "xet": ("xet, 4 shards", "xet, 14 shards", "xet, one file", "xet, slow disk"),
     "far": ("far shards", "far file", "far wide", "far disk", "trickle", "bucket"),
     "large nodes": tuple(f"large nodes, {part}" for part in ("hub", "chain", "one file", "GIL")),
@@ -41,7 +44,8 @@ TABLES: Final = {
 """The benchmark's measurements that each table shows."""
 NAMES: Final = (*(name for table in TABLES.values() for name in table), SCALE)
 _HEADINGS: Final = {
-    "xet": "Beside hf_xet",
+    "full size": "Beside hf_xet",
+    "xet": "Beside hf_xet, scaled",
     "far": "From a far hub",
     "large nodes": "On large nodes",
     "fleets": "In fleets",
@@ -50,6 +54,11 @@ _HEADINGS: Final = {
     "pods": "Pods and cache hits",
 }
 _TITLES: Final = {
+    "full size, 4 shards": "A few shards",
+    "full size, 14 shards": "Many shards",
+    "full size, one file": "One file",
+    "full size, no limit": "No limit for a connection, and 5 ms",
+    "full size, no SHA": "Our side without SHA extensions",
     "xet, 4 shards": "A few shards",
     "xet, 14 shards": "Many shards",
     "xet, one file": "One file",

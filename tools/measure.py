@@ -2,9 +2,10 @@
 
     python -m tools.measure [PIECE]...
 
-Without a name, all pieces are measured. Each measurement is stored as soon as it ends, with its
-commit and machine, in place of its earlier result. One that breaks keeps that earlier result, and
-the others go on. The exit status is 1 in that case, or if a limit is missed.
+Without a name, all pieces are measured for which the machine is large enough. Each measurement is
+stored as soon as it ends, with its commit and machine, in place of its earlier result. One that
+breaks keeps that earlier result, and the others go on. The exit status is 1 in that case, or if a
+limit is missed.
 """
 
 import hashlib
@@ -23,16 +24,22 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from gpustack_delivery.host.memory import node_memory_bytes
 from gpustack_delivery.version import build_version
 from tests.clients import BESIDE
 from tests.cluster import registry
 from tests.cluster.config import CONTROL_PLANE, Config
-from tests.performance import buckets, gil
+from tests.performance import buckets, fast_hub, gil
 from tests.performance.contenders import CONTENDERS
 from tools import figures
 from tools.figures import SCALE, TABLES
 
 _ROUNDS: Final = 3
+_LARGE_CORES: Final = 16
+_LARGE_GB: Final = 120
+_TOO_SMALL: Final = (
+    f"the figures at full size need {_LARGE_CORES} cores and {_LARGE_GB} GB of memory"
+)
 _PATH: Final = os.pathsep.join([str(BESIDE), *os.get_exec_path()])
 
 
@@ -43,12 +50,14 @@ class Piece:
     measurements: Sequence[str]
     programs: Sequence[str] = ()
     on_a_cluster: bool = False
+    on_a_large_machine: bool = False
 
 
 PIECES: Final = {
     # It comes first, so that a machine that cannot run a cluster fails early.
     "pods": Piece(TABLES["pods"], (registry.PROGRAM,), on_a_cluster=True),
-    "xet": Piece(TABLES["xet"]),
+    "full-size": Piece(TABLES["full size"], (fast_hub.COMPILER,), on_a_large_machine=True),
+    "xet": Piece(TABLES["xet"], (fast_hub.COMPILER,)),
     "node": Piece(
         TABLES["far"] + TABLES["loopback"],
         ("ip", "tc", *buckets.PROGRAMS, *(name for each in CONTENDERS for name in each.needs)),
@@ -65,6 +74,11 @@ def main(names: Sequence[str] = ()) -> int:
     if unknown := [name for name in names if name not in PIECES]:
         sys.exit(f"there is no piece {unknown[0]!r}: choose from {', '.join(PIECES)}")
     pieces = [PIECES[name] for name in names or PIECES]
+    if not _is_large_machine() and any(piece.on_a_large_machine for piece in pieces):
+        if names:
+            sys.exit(_TOO_SMALL)
+        sys.stdout.write(f"Left out: {_TOO_SMALL}.\n")
+        pieces = [piece for piece in pieces if not piece.on_a_large_machine]
     commit = _clean_commit()
     if os.geteuid() or not commit:
         sys.exit("run this as root, with no changes outside docs/: the figures name their commit")
@@ -147,13 +161,19 @@ def _python(
     return subprocess.run(command, env=environment, stdout=stdout, text=True, check=False)  # noqa: S603 - our own modules
 
 
+def _is_large_machine() -> bool:
+    return (os.process_cpu_count() or 1) >= _LARGE_CORES and node_memory_bytes() >= _LARGE_GB * 1e9
+
+
 def _machine() -> str:
-    named = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text("utf-8"))
+    cpu = Path("/proc/cpuinfo").read_text("utf-8")
+    named = re.search(r"model name\s*: (.+)", cpu)
     model = named[1] if named else platform.machine()
-    gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / (1 << 30)
+    sha = "with" if re.search(r"\b(sha_ni|sha2)\b", cpu) else "without"
+    gib = node_memory_bytes() / (1 << 30)
     return (
         f"{os.cpu_count()} cores of {model} with {gib:.0f} GiB, "
-        f"SHA-256 at {_sha256_bytes_per_second() / 1e6:,.0f} MB/s a core, "
+        f"SHA-256 at {_sha256_bytes_per_second() / 1e6:,.0f} MB/s a core {sha} SHA extensions, "
         f"Python {platform.python_version()} and {' '.join(ssl.OPENSSL_VERSION.split()[:2])}"
     )
 

@@ -83,7 +83,7 @@ GATE: Final = (
     Part("upgrade-cluster", 6, "cluster-life PYTEST_ARGS='-k an_upgrade_and_a_rollback'", _MOUNTS),
     Part("upgrades", 1, needs=_MOUNTS),
     Part("conformance", 13, needs=_MOUNTS),
-    _benchmark("bench-release", 20, "bench-release", *_LINKS),
+    _benchmark("bench-release", 20, "bench-release", *_LINKS, "go"),
     replace(_on_kind("kind-core", 22, "--level core --report {output}"), level="core"),
 )
 """What every release runs, in this order."""
@@ -122,7 +122,7 @@ PERIODIC: Final = (
     ),
     Part("promises", 20, needs=_MOUNTS),
     Part("go-edits", 45, needs=_GO),
-    _benchmark("figures-xet", 12, "figures PIECE=xet"),
+    _benchmark("figures-xet", 12, "figures PIECE=xet", "go"),
     _benchmark("figures-node", 45, "figures PIECE=node", *_LINKS, *_BUCKETS, *_OTHER_TOOLS),
     _benchmark("figures-fleets", 75, "figures PIECE=fleets", *_LINKS, "iptables"),
     _benchmark("figures-large", 45, "figures PIECE=large", *_BUCKETS, "cc"),

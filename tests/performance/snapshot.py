@@ -2,7 +2,7 @@
 
     python -m tests.performance.snapshot REPOSITORY URL COMMIT DESTINATION BYTES
 
-prints one JSON line: seconds and CPU seconds of the call, without the imports.
+prints one JSON line: seconds and CPU seconds of the call, without the imports, and the peak memory.
 """
 
 import json
@@ -34,7 +34,8 @@ def main(repository: str, url: str, commit: str, destination: str, size_bytes: s
     seconds = time.monotonic() - started
     after = resource.getrusage(resource.RUSAGE_SELF)
     cpu = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
-    sys.stdout.write(json.dumps({"seconds": seconds, "cpu_seconds": cpu}) + "\n")
+    run = {"seconds": seconds, "cpu_seconds": cpu, "peak_mib": free_memory.peak_mib(os.getpid())}
+    sys.stdout.write(json.dumps(run) + "\n")
 
 
 if __name__ == "__main__":

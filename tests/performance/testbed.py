@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from emulator.folders import remove_folder
-from emulator.hubs import HuggingFaceHub, LfsRule
+from emulator.hubs import LfsRule
 from gpustack_delivery.api_types import manifest as manifests
 from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.decisions.node.waiting import CALL_SECONDS
@@ -158,8 +158,7 @@ class PluginProcess:
 
     def peak_mib(self) -> float:
         """Return the process's peak resident memory."""
-        lines = Path(f"/proc/{self.pid}/status").read_text("ascii").splitlines()
-        return next(int(line.split()[1]) / 1024 for line in lines if line.startswith("VmHWM"))
+        return free_memory.peak_mib(self.pid)
 
     def _publish(self, call: PublishCall, *, may_refuse: bool = False) -> str:
         """Call NodePublishVolume once, and return the gRPC status code.
@@ -189,30 +188,10 @@ class Testbed:
         self.plugins = [
             PluginProcess(world, node, emulated[name]) for name, node in world.nodes.items()
         ]
-        self._hub: HuggingFaceHub = world.hub
 
     @property
     def plugin(self) -> PluginProcess:
         return self.plugins[0]
-
-    def secure_hub(self) -> HuggingFaceHub:
-        """Point the first node at a hub on https, whose CA it gets by ConfigMap."""
-        cluster = self.world.backend.cluster
-        hub: HuggingFaceHub = cluster.add_hub(tls=True)
-        metadata = {"name": "hub-ca", "namespace": contract.OPERATOR_NAMESPACE}
-        trust = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
-        self.world.api.create({**trust, "data": {"ca.crt": hub.ca_pem}})
-        spec = {"huggingFaceEndpoint": hub.url, "caBundleConfigMap": "hub-ca"}
-        name = self.plugin.node.name
-        self.world.stand_in.reconfigure(name, lambda found: found["hub"].update(spec))
-        return hub
-
-    def use_hub(self, hub: HuggingFaceHub) -> None:
-        """Point the first node at another hub, which then serves all further models."""
-        self._hub = hub
-        self.world.stand_in.reconfigure(
-            self.plugin.node.name, lambda spec: spec["hub"].update(huggingFaceEndpoint=hub.url)
-        )
 
     def limit(self, bytes_per_second: int) -> None:
         """Set the first node's download bandwidth; 0 is unlimited."""
@@ -225,7 +204,7 @@ class Testbed:
         self, name: str, folder: Path, files: Mapping[str, tuple[int, str]], *, tls: bool = False
     ) -> ServedModel:
         """Serve a folder and resolve an artifact of it, as the worker would."""
-        hub = self.secure_hub() if tls else self._hub
+        hub = self.world.backend.cluster.add_hub(tls=True) if tls else self.world.hub
         # aria2 may change its range while it follows a redirect. A refusal would cost it that
         # connection for good, and make it several times slower than its links.
         hub.signs_ranges = False
@@ -236,13 +215,19 @@ class Testbed:
         if tls:
             ca_file = folder.with_name(f"{name}-ca.pem")
             ca_file.write_text(hub.ca_pem, "ascii")
-        digest = _digest(f"bench/{name}", hub, head.id)
-        source = {"huggingFace": {"repository": f"bench/{name}", "revision": "main"}}
-        artifact = self.artifact(name, source, digest)
-        self.world.stand_in.resolve(artifact, head.id)
-        return ServedModel(
-            artifact, HubRepository(f"bench/{name}", hub.url, head.id, ca_file, dict(files))
-        )
+        source = HubRepository(f"bench/{name}", hub.url, head.id, ca_file, dict(files))
+        return self.resolved(name, source)
+
+    def resolved(self, name: str, source: HubRepository) -> ServedModel:
+        """Resolve an artifact of a repository. If it is on https, point the first node there."""
+        ca_pem = ""
+        if source.ca_file is not None:
+            ca_pem = source.ca_file.read_text("ascii")
+            self._use_hub(source.url, ca_pem)
+        spec = {"huggingFace": {"repository": source.repository, "revision": "main"}}
+        artifact = self.artifact(name, spec, _digest(source, ca_pem))
+        self.world.stand_in.resolve(artifact, source.commit)
+        return ServedModel(artifact, source)
 
     def artifact(self, name: str, source: Mapping[str, Any], digest: str) -> Artifact:
         """Create an artifact, which is not resolved yet."""
@@ -252,11 +237,20 @@ class Testbed:
         uid = self.world.api.create({**body, "metadata": metadata})["metadata"]["uid"]
         return Artifact(name, namespace, uid, digest, ExpectedTree(()))
 
+    def _use_hub(self, url: str, ca_pem: str) -> None:
+        metadata = {"name": "hub-ca", "namespace": contract.OPERATOR_NAMESPACE}
+        trust = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
+        self.world.api.create({**trust, "data": {"ca.crt": ca_pem}})
+        spec = {"huggingFaceEndpoint": url, "caBundleConfigMap": "hub-ca"}
+        name = self.plugin.node.name
+        self.world.stand_in.reconfigure(name, lambda found: found["hub"].update(spec))
 
-def _digest(repository: str, hub: HuggingFaceHub, commit: str) -> str:
-    http = Http(ca_pem=hub.ca_pem or "", environment={})
+
+def _digest(source: HubRepository, ca_pem: str) -> str:
+    http = Http(ca_pem=ca_pem, environment={})
     try:
-        entries = HuggingFace(hub.url, http).list_tree(repository, commit, None, FileSelection())
+        hub = HuggingFace(source.url, http)
+        entries = hub.list_tree(source.repository, source.commit, None, FileSelection())
         return manifests.Manifest.of(entries).digest
     finally:
         http.close()

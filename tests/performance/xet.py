@@ -1,35 +1,34 @@
 """Compares a plugin that has the chart's default values with hf_xet, the hub's own client.
 
-No small machine receives 60 GB in seconds. So every size and every rate is divided by the same
-number, in the hub and in both clients, while delays and timers stay. The seconds are then those
-of the full size on a node whose link and cores keep up.
+The cases at full size need a large machine. For a small one, a *scaled* case divides every size and
+every rate by the same number, in the hub and in both clients, while delays and timers stay. Its
+seconds are those of the full size on a node whose link and cores keep up.
 """
 
 import hashlib
+import shutil
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from emulator.hubs.wrong_answers import HubDelay
-from tests.performance import scaled
+from gpustack_delivery.host.memory import node_memory_bytes
+from tests.performance import fast_hub, scaled
 from tests.performance.bench import OURS, Bench
-from tests.performance.contenders import HubRepository, snapshot
+from tests.performance.contenders import DeliveryRun, HubRepository, snapshot
 from tests.performance.downloads import empty
-from tests.performance.far import Link
 from tests.performance.rows import XET, MeasuredRow, Row
-from tests.performance.scenarios import Scenario
 from tests.performance.testbed import MIB, start_testbed
-from tests.performance.xet_hub import XORBS, XetHub
 
-DIVISOR: Final = 128
-_FIRST_BYTE_SECONDS: Final = 0.1
-_CONNECTION_BYTES_PER_SECOND: Final = 64 * MIB
+_SCALED: Final = 128
 _TERM_BYTES: Final = 60 * MIB  # nearly a whole xorb, as in a model that shares nothing with others
 _COMPRESSED: Final = 0.87
 """What Xet sends for a byte of bf16 weights. Our hub sends that much faster instead."""
+_WITHOUT_SHA: Final = ("env", "OPENSSL_ia32cap=:~0x20000000")
+"""Makes OpenSSL hash as on an x86 CPU without SHA extensions. hf_xet computes no SHA-256."""
 _NODE_MEMORY_BYTES: Final = 256e9
 # These are the defaults of hf_xet 1.8, which derives its buffers from the node's memory.
 _XET_SIZES: Final = {
@@ -47,70 +46,116 @@ _XET_SIZES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A model at its full size, and the rate of the node's disk, which is 0 if that keeps up."""
+    """A model, a hub and a node, all at their full size.
+
+    Args:
+        mib_per_second: the rate of each connection, or 0 for no limit.
+        delay_ms: the time before each response.
+        divisor: what sizes and rates are divided by.
+        disk_mib_per_second: the rate of a scaled node's disk, or 0 if that keeps up.
+        prefix: a wrapper command for the plugin.
+    """
 
     name: str
     title: str
-    shards: int
-    gigabytes: int
+    shards: int = 4
+    gigabytes: int = 17
+    mib_per_second: int = 64
+    delay_ms: int = 100
+    divisor: int = 1
     disk_mib_per_second: int = 0
+    prefix: Sequence[str] = ()
+
+    @property
+    def hub_flags(self) -> Mapping[str, object]:
+        rate = self.mib_per_second * MIB / self.divisor
+        return {
+            "rate": rate,
+            "xet-rate": rate / _COMPRESSED,
+            "delay": f"{self.delay_ms}ms",
+            "term-bytes": _TERM_BYTES // self.divisor,
+        }
 
 
 CASES: Final = (
-    Case("xet, 4 shards", "17 GB in 4 shards", 4, 17),
-    Case("xet, 14 shards", "60 GB in 14 shards", 14, 60),
-    Case("xet, one file", "50 GB in one file, without the time to hash it", 1, 50),
-    Case("xet, slow disk", "17 GB onto a disk of 125 MiB/s", 4, 17, disk_mib_per_second=125),
+    Case("full size, 4 shards", "17 GB in 4 shards"),
+    Case("full size, 14 shards", "60 GB in 14 shards", 14, 60),
+    Case("full size, one file", "17 GB in one file", 1),
+    Case("full size, no limit", "17 GB in 4 shards, near hub", mib_per_second=0, delay_ms=5),
+    Case("full size, no SHA", "17 GB in 4 shards, SHA extensions masked", prefix=_WITHOUT_SHA),
+    Case("xet, 4 shards", "17 GB in 4 shards", divisor=_SCALED),
+    Case("xet, 14 shards", "60 GB in 14 shards", 14, 60, divisor=_SCALED),
+    Case("xet, one file", "50 GB in one file, without the time to hash it", 1, 50, divisor=_SCALED),
+    Case(
+        "xet, slow disk", "17 GB onto a disk of 125 MiB/s", divisor=_SCALED, disk_mib_per_second=125
+    ),
 )
 
 
 def delivery(case: Case, bench: Bench) -> list[MeasuredRow]:
     """Time a model's download by the plugin and by hf_xet, from one hub."""
+    size_bytes = int(case.gigabytes * 10**9 * bench.scale) // case.divisor
+    if 2 * size_bytes > node_memory_bytes():
+        bench.not_run(f"{case.title} needs {2 * size_bytes / 1e9:.0f} GB of memory")
+        return []
+    if not shutil.which(fast_hub.COMPILER):
+        bench.not_run(f"the hub needs {fast_hub.COMPILER}")
+        return []
     if case.disk_mib_per_second:
         bench = replace(bench, rounds=1)  # the disk determines the time
-    shard_bytes = case.gigabytes * 10**9 // case.shards // DIVISOR
-    files = Scenario(case.name, case.shards, shard_bytes, tls=False)
-    disk = case.disk_mib_per_second * MIB // DIVISOR
-    prefix = (sys.executable, scaled.__file__, str(DIVISOR), str(disk))
+    prefix = case.prefix
+    if case.divisor > 1:
+        disk = case.disk_mib_per_second * MIB // case.divisor
+        prefix = (*prefix, sys.executable, scaled.__file__, str(case.divisor), str(disk))
     with (
         bench.scratch() as folder,
         start_testbed(bench.build, prefix=prefix) as testbed,
-        XetHub(_TERM_BYTES // DIVISOR) as hub,
+        fast_hub.serve(folder, case.shards, size_bytes // case.shards, case.hub_flags) as source,
     ):
-        source = folder / "source"
-        testbed.use_hub(hub)
-        model = testbed.model("model", source, files.build(source, bench.scale))
-        rate = _CONNECTION_BYTES_PER_SECOND / DIVISOR
-        hub.faults.add(Link(_FIRST_BYTE_SECONDS, rate), at="cdn")
-        hub.faults.add(Link(_FIRST_BYTE_SECONDS, rate / _COMPRESSED), at=XORBS)
-        hub.faults.add(HubDelay(_FIRST_BYTE_SECONDS), at="any")
-        sides: dict[str, Callable[[], float]] = {
-            OURS: lambda: testbed.plugin.deliver(model).seconds
-        }
+        testbed.plugin.node.disk.resize(max(2 * size_bytes, 1 << 30))
+        model = testbed.resolved("model", source)
+        sides: dict[str, Callable[[], DeliveryRun]] = {OURS: lambda: testbed.plugin.deliver(model)}
         if bench.other_tools:
-            sides[XET] = lambda: download(hub, model.source, folder / "destination")
-        seconds = bench.compare(case.name, sides)
-    if not bench.other_tools:
-        return [Row(case.title, "s", tracked=True).median_of(seconds[OURS])]
-    row = Row(case.title, "s", f"{XET} {version('hf_xet')}")
-    return [row.compare(seconds[OURS], seconds[XET])]
+            sides[XET] = lambda: download(source, folder / "destination", case.divisor)
+        runs = bench.compare(case.name, sides, seconds_of=lambda run: run.seconds)
+    return _rows(case, size_bytes, runs)
 
 
-def download(hub: XetHub, source: HubRepository, destination: Path) -> float:
-    """Return the seconds of `snapshot_download` with hf_xet.
+def _rows(case: Case, size_bytes: int, runs: Mapping[str, list[DeliveryRun]]) -> list[MeasuredRow]:
+    ours = runs[OURS]
+    if XET not in runs:
+        return [Row(case.title, "s", tracked=True).median_of([run.seconds for run in ours])]
+
+    def compare(name: str, unit: str, value: Callable[[DeliveryRun], float]) -> MeasuredRow:
+        row = Row(name, unit, f"{XET} {version('hf_xet')}")
+        return row.compare(list(map(value, ours)), list(map(value, runs[XET])))
+
+    seconds = compare(case.title, "s", lambda run: run.seconds)
+    if case.divisor > 1:  # what a process costs by itself is not divided
+        return [seconds]
+    return [
+        seconds,
+        compare(f"{case.title}: CPU", "s per GB", lambda run: run.cpu_seconds / size_bytes * 1e9),
+        compare(f"{case.title}: peak memory", "MiB", lambda run: run.peak_mib),
+    ]
+
+
+def download(source: HubRepository, destination: Path, divisor: int = 1) -> DeliveryRun:
+    """Measure `snapshot_download` with hf_xet, whose sizes are divided for a scaled case.
 
     Raises:
-        RuntimeError: it fell back to plain requests, or wrote wrong bytes, which it never notices.
+        RuntimeError: it wrote wrong bytes, which it never notices.
     """
-    variables = {f"HF_XET_{name}": str(int(size / DIVISOR)) for name, size in _XET_SIZES.items()}
-    hub.requests.clear()
-    with empty(destination):
-        seconds = snapshot(source, destination, xet=variables).seconds
-        for path, (_, sha256) in source.files.items():
-            (file,) = destination.glob(f"models--*/snapshots/*/{path}")
-            with file.open("rb") as content:
-                if hashlib.file_digest(content, "sha256").hexdigest() != sha256:
-                    raise RuntimeError(f"hf_xet wrote a wrong {path}: correct xet_hub.py")
-    if hub.requests.entries(host="cdn"):
-        raise RuntimeError("huggingface_hub did not use Xet: install hf_xet")
-    return seconds
+    sizes = _XET_SIZES if divisor > 1 else {}
+    variables = {f"HF_XET_{name}": str(int(size / divisor)) for name, size in sizes.items()}
+
+    def check(path: str) -> None:
+        (file,) = destination.glob(f"models--*/snapshots/*/{path}")
+        with file.open("rb") as content:
+            if hashlib.file_digest(content, "sha256").hexdigest() != source.files[path][1]:
+                raise RuntimeError(f"hf_xet wrote a wrong {path}: correct fast_hub.go")
+
+    with empty(destination), ThreadPoolExecutor() as threads:
+        run = snapshot(source, destination, xet=variables)
+        list(threads.map(check, source.files))
+    return run

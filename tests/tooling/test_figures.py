@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from subprocess import CalledProcessError
@@ -10,15 +11,12 @@ from unittest.mock import Mock
 import pytest
 
 from tests.chart.charts import DEFAULTS
-from tests.performance import contenders, xet
+from tests.performance import contenders, fast_hub, xet
 from tests.performance.__main__ import FOR_A_RELEASE, MEASUREMENTS
 from tests.performance.bench import OURS, Bench, Disturbed
 from tests.performance.builds import ROOT, Build
-from tests.performance.contenders import HubRepository
 from tests.performance.rows import PREVIOUS, Row
-from tests.performance.scenarios import Scenario
 from tests.performance.verdicts import decide, for_a_release
-from tests.performance.xet_hub import XetHub
 from tools import chart, figures, measure
 
 BENCH = Bench(Path(), rounds=1, scale=1, log=Mock(), host_network=Mock(), build=Build.of(ROOT))
@@ -94,14 +92,15 @@ def test_the_benchmarks_plugin_has_the_charts_default_values():
 
 
 @pytest.mark.slow
-def test_the_real_hf_xet_downloads_the_right_bytes_from_the_emulated_hub(tmp_path):
-    files = Scenario("model", 2, 11 << 20, tls=False).build(tmp_path / "source", 1)
-    with XetHub(term_bytes=300_000) as hub:
-        commit = hub.add_repository("bench/model", tmp_path / "source").resolve("main").id
-        source = HubRepository("bench/model", hub.url, commit, None, files)
-        xet.download(hub, source, tmp_path / "destination")
-        sent_bytes = sum(entry.sent_bytes for entry in hub.requests.entries("/xorbs/*"))
-    assert sent_bytes >= source.size_bytes
+@pytest.mark.needs("go")
+def test_the_fast_hub_gives_hf_xet_the_right_bytes_and_lets_it_take_no_other_route(tmp_path):
+    with fast_hub.serve(tmp_path, 2, 11 << 20, {"term-bytes": 300_000}) as source:
+        assert xet.download(source, tmp_path / "destination").peak_mib > 0
+        wrong = dict.fromkeys(source.files, (11 << 20, "0" * 64))
+        with pytest.raises(RuntimeError, match="wrote a wrong"):
+            xet.download(replace(source, files=wrong), tmp_path / "destination")
+        with pytest.raises(CalledProcessError):
+            contenders.snapshot(source, tmp_path / "without-xet", xet=None)
 
 
 def test_a_round_is_repeated_on_both_sides_if_the_other_tool_was_unusually_slow() -> None:
@@ -168,6 +167,8 @@ def docs(tmp_path, monkeypatch):
     monkeypatch.setattr(measure, "_machine", lambda: ORIGIN["machine"])
     monkeypatch.setattr(measure.Config, "pid", lambda *_: None)
     monkeypatch.setattr("os.geteuid", lambda: 0)
+    monkeypatch.setattr("shutil.which", lambda name, **_: name)
+    monkeypatch.setattr(measure, "_is_large_machine", lambda: True)
     return tmp_path
 
 
@@ -181,7 +182,7 @@ def test_a_piece_replaces_only_its_own_results_and_remakes_the_summary_and_the_c
     new = {case.name: result(Row(case.title, "s", "hf_xet 9"), 7, 12.34) for case in xet.CASES}
     monkeypatch.setattr(measure, "_measure", new.get)
     before = stored()
-    assert measure.main(["xet"]) == 0
+    assert measure.main(["full-size", "xet"]) == 0
     assert stored() == before | {name: ORIGIN | found for name, found in new.items()}
     summary = (docs / "benchmarks.md").read_text()
     assert "60 GB in 14 shards, scaled | 7 s | hf_xet, unverified | 12.3 s | 1 |" in summary
@@ -197,7 +198,6 @@ def test_a_missed_limit_is_stored_and_a_broken_measurement_is_not_and_both_fail(
 ):
     missed = result(Row("a head", "s", "a healthy fleet", at_most=1.4), 20, 10)
     monkeypatch.setattr(measure, "_measure", {"uneven": missed}.get)
-    monkeypatch.setattr("shutil.which", lambda name, **_: name)
     before = stored()
     assert measure.main(["fleets"]) == 1
     assert stored() == before | {"uneven": ORIGIN | missed}
@@ -216,6 +216,20 @@ def test_nothing_is_stored_if_the_checkout_changes_during_a_measurement(monkeypa
     assert stored() == before
 
 
+@pytest.mark.usefixtures("docs")
+def test_a_small_machine_leaves_the_figures_at_full_size_alone(monkeypatch, capsys):
+    measured = Mock(return_value=None)
+    monkeypatch.setattr(measure, "_measure", measured)
+    monkeypatch.setattr(measure, "_cluster", nullcontext)
+    monkeypatch.setattr(measure, "_is_large_machine", lambda: False)
+    with pytest.raises(SystemExit, match="need 16 cores"):
+        measure.main(["full-size"])
+    measure.main()
+    assert "Left out: the figures at full size" in capsys.readouterr().out
+    names = {call.args[0] for call in measured.call_args_list}
+    assert names == set(figures.NAMES) - set(figures.TABLES["full size"])
+
+
 @pytest.fixture
 def started(docs, monkeypatch):
     """Return a mock `subprocess.run` that always fails."""
@@ -231,8 +245,7 @@ def test_missing_programs_are_named_before_anything_is_measured(started, monkeyp
     started.assert_not_called()
 
 
-def test_a_cluster_that_does_not_start_is_removed_before_anything_is_measured(started, monkeypatch):
-    monkeypatch.setattr("shutil.which", lambda name, **_: name)
+def test_a_cluster_that_does_not_start_is_removed_before_anything_is_measured(started):
     with pytest.raises(SystemExit, match="need a real cluster"):
         measure.main()
     assert [call.args[0][-1] for call in started.call_args_list] == ["up", "down"]

@@ -57,10 +57,10 @@ def test_the_tables_run_every_check_of_the_makefile():
     assert run == TARGETS - _NO_CHECKS - _WITHIN_OTHER_CHECKS
 
 
-def test_every_piece_of_the_figures_is_periodic_and_names_its_programs():
+def test_every_piece_of_the_figures_for_a_small_machine_is_periodic_and_names_its_programs():
     needs = {part.name: set(part.needs) for part in PERIODIC}
     for name, piece in measure.PIECES.items():
-        assert set(piece.programs) <= needs[f"figures-{name}"]
+        assert piece.on_a_large_machine or set(piece.programs) <= needs[f"figures-{name}"]
 
 
 def test_some_target_runs_each_folder_of_tests():
