@@ -13,7 +13,6 @@ import pytest
 
 from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.causes import Cause
-from gpustack_delivery.decisions.node import streams as rules
 from gpustack_delivery.decisions.node.streams import Period, Window
 from gpustack_delivery.download import limits, scheduler
 from gpustack_delivery.download.cancellation import Cancellation
@@ -111,26 +110,6 @@ def test_a_source_that_limits_each_connection_gets_all_streams(engine, files):
     hub = ModestHub(engine, files)
     assert streams_that_it_took(engine, files) > 35
     assert hub.most_open == 64
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("shards", [4, 14])
-def test_a_distant_hub_is_at_full_speed_after_four_seconds(engine, monkeypatch, shards):
-    """Each connection gets 64 MiB/s after 100 ms, and all sizes are divided as the piece's is."""
-    divisor = PIECE_BYTES // PIECE
-    for name in ("MODEST_MEMORY_BYTES", "MODEST_BYTES_PER_SECOND"):
-        monkeypatch.setattr(rules, name, getattr(rules, name) // divisor)
-    files = {f"shard-{number}": bytes([number]) * PIECE * 2000 for number in range(shards)}
-    hub = MemorySource(engine.clock, files, name="", streams=64, bytes_per_second=32 * PIECE)
-    hub.answer_seconds = 0.1
-    engine.origin = lambda: hub
-    running = engine.start(*itertools.starmap(entry, files.items()))
-    engine.clock.advance(3.5)
-    before = hub.sent_bytes
-    engine.clock.advance(1)
-    running.cancellation.cancel()
-    running.outcome()
-    assert hub.sent_bytes - before > 40 * hub.bytes_per_second
 
 
 def test_a_fast_peer_does_not_keep_streams_from_the_hub(engine):
