@@ -118,7 +118,7 @@ def report_model(
     }
     if not ready:
         condition.update(status="False", reason="InvalidConfiguration")
-    capacity = {"totalBytes": 10**9, "storedBytes": 1, "usedPercent": 0}
+    capacity = {"totalBytes": 10**12, "storedBytes": 1, "usedPercent": 0}
     world.write_node_status(found, capacity=capacity, models=[other, entry], conditions=[condition])
     world.advance(0)
 

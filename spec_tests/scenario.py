@@ -12,6 +12,7 @@ would have written (docs/decisions/0006-stand-in-for-the-worker.md). Either way 
 """
 
 import base64
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -170,6 +171,14 @@ class World(AccessWorld):
         if seconds > most:
             judging.shortened(f"it watched for {most:g} s (--real-seconds), and asks for longer")
         self.advance(min(seconds, most))
+
+    def come_to_rest(self, seconds: float = 5) -> None:
+        """Let the reactions to all earlier events end, so that only the next can wake a program.
+
+        A controller may put them off for `seconds`, which pass only where the suite can skip time.
+        """
+        if math.isinf(self.backend.max_advance_seconds):
+            self.advance(seconds)
 
     def reconfigure(self, change: Callable[[Json], None]) -> None:
         """Change the node's configuration, and give its plugin time to see and apply it."""

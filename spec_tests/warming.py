@@ -19,13 +19,16 @@ from spec_tests.strict_dict import StrictDict
 from spec_tests.targets import Inapplicable
 
 NAMESPACE: Final = "team-a"
+NODE_BYTES: Final = 3_840_755_982_336
+"""The size of a node's cache in the reports that the suite writes."""
 _CLUSTER_SCOPED: Final = {"ModelStore", "NodeModelStore", "InstanceType"}
 
 
 class PrefetchWorld:
     """Creates and reads the prefetch objects of one world.
 
-    It remembers its writes, so that a failed wait can name those that may have caused it.
+    It remembers its writes, so that a failed wait can name those that may have caused it. The
+    worker comes to rest before a step, so that no earlier event makes it notice that step.
     """
 
     def __init__(self, world: World) -> None:
@@ -35,8 +38,15 @@ class PrefetchWorld:
         self._right_after: dict[str, int] = {}
         """For each thing that was awaited, after how many steps it was last as expected."""
         self._models: list[Artifact] = []
+        self._was_checked = False
 
     # writing
+
+    def _before_step(self) -> None:
+        """Let the worker come to rest, unless this step only continues the one before it."""
+        if self._was_checked:
+            self._was_checked = False
+            self.world.come_to_rest()
 
     def did(self, step: str) -> None:
         """Remember the test's action for timeout messages, and let the worker react."""
@@ -65,6 +75,7 @@ class PrefetchWorld:
 
     def unlock(self, artifact: Artifact) -> None:
         """Give an artifact of `locked_model` its token, and wait until it has resolved."""
+        self._before_step()
         self.world.secret(f"{artifact.name}-token", artifact.token, namespace=artifact.namespace)
         self.world.until(
             lambda: self.world.resolved(artifact),
@@ -146,11 +157,13 @@ class PrefetchWorld:
     def change(self, kind: str, name: str, namespace: str = NAMESPACE, **spec: Any) -> None:
         """Change fields of an object's spec; None removes one."""
         space = _namespace_of(kind, namespace)
+        self._before_step()
         self.api.patch(contract.API, kind, name, {"spec": spec}, namespace=space)
         self.did(f"the spec of {kind} {name} was patched with {spec}")
 
     def delete(self, kind: str, name: str, namespace: str = NAMESPACE) -> None:
         """Delete an object."""
+        self._before_step()
         self.api.delete(contract.API, kind, name, namespace=_namespace_of(kind, namespace))
         self.did(f"{kind} {name} was deleted")
 
@@ -170,6 +183,7 @@ class PrefetchWorld:
         """Delete a warm-up Pod at once, unless the worker has just done so."""
         name = pod["metadata"]["name"]
         space = pod["metadata"]["namespace"]
+        self._before_step()
         try:
             self.api.delete(
                 "v1", "Pod", name, namespace=space, options=DeleteOptions(grace_period_seconds=0)
@@ -197,16 +211,18 @@ class PrefetchWorld:
 
     def report(self, node: str, *models: Json, stored_bytes: int = 0) -> None:
         """Write a node's status as the plugin that runs there would."""
+        self._before_step()
         found = self.world.until(
             self.world.nodes[node].store, f"{node} has a NodeModelStore", within_seconds=60
         )
-        capacity = {"totalBytes": 10**9, "storedBytes": stored_bytes, "usedPercent": 0}
+        capacity = {"totalBytes": NODE_BYTES, "storedBytes": stored_bytes, "usedPercent": 0}
         self.world.write_node_status(found, capacity=capacity, models=list(models))
         listed = ", ".join(f"{model['digest'][:15]}… as {model['state']}" for model in models)
         self.did(f"{node} reported {listed or 'no model'}")
 
     def label(self, node: str, labels: Mapping[str, str | None]) -> None:
         """Label a node; None removes a label."""
+        self._before_step()
         self.api.patch(
             "v1", "Node", self.world.nodes[node].name, {"metadata": {"labels": dict(labels)}}
         )
@@ -238,6 +254,7 @@ class PrefetchWorld:
         else:
             yield f"once {self._steps[-1] if self._steps else 'the test began'}"
         self._right_after[what] = len(self._steps)
+        self._was_checked = True
 
     def get(self, kind: str, name: str, namespace: str = NAMESPACE) -> Json:
         """Return an object."""
@@ -300,6 +317,7 @@ class PrefetchWorld:
             found = self.pods(prefetch)
             return found if len(found) >= count else None
 
+        self._was_checked = True
         return self.world.until(
             poll, f"ModelPrefetch {prefetch} has {count} warm-up Pods", within_seconds=60
         )
@@ -360,6 +378,7 @@ class PrefetchWorld:
         if labels:
             metadata["labels"] = dict(labels)
         body = {"apiVersion": contract.API, "kind": kind, "metadata": metadata, "spec": spec}
+        self._before_step()
         created: Json = self.api.create(body)
         step = f"{kind} {name} was created"
         for field in ("placement", "nodeSelector"):

@@ -62,6 +62,7 @@ def test_a_claim_that_does_not_exist_is_not_found(world: World) -> None:
     make_claim(world, namespace="team-b")
     artifact = claim_artifact(world)
     fails_to_resolve(world, artifact, "ClaimNotFound", "whose claim exists only in team-b")
+    world.come_to_rest()
     make_claim(world)
     healthy(world, artifact, "after its claim was created")
 
@@ -77,6 +78,7 @@ def test_deleting_the_claim_revokes_the_resolution(world: World) -> None:
     theirs = claim_artifact(world, namespace="team-b")
     for artifact in (*ours, theirs):
         healthy(world, artifact, "whose claim exists")
+    world.come_to_rest()
     world.api.delete("v1", "PersistentVolumeClaim", "weights", namespace="team-a")
     for artifact in ours:
         revoked(world, artifact, "ClaimNotFound", "after its claim was deleted", within_seconds=60)
@@ -86,6 +88,7 @@ def test_deleting_the_claim_revokes_the_resolution(world: World) -> None:
         lambda: not world.api.list("v1", "PersistentVolumeClaim", namespace="team-a"),
         "the deleted claim is gone",
     )
+    world.come_to_rest()
     make_claim(world)
     for artifact in ours:
         healthy(world, artifact, "after its claim was created again")

@@ -251,7 +251,7 @@ def test_the_same_files_have_the_same_digest_anywhere(world: World) -> None:
     All must have the same digest.
     """
     first = world.artifact("first", namespace="team-a")
-    elsewhere = world.repository("somebody/else")
+    elsewhere = world.repository("Without_owner-v1.5")
     moved = world.artifact("second", namespace="team-b", repository=elsewhere)
     commit = elsewhere.hub.commit(TINY.contents(), title="the same once more")
     again = world.artifact("third", namespace="team-b", repository=elsewhere)

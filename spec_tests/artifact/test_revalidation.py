@@ -48,7 +48,7 @@ INTERVAL: Final = "model-artifact-revalidate-interval"
 @pytest.fixture
 def world(world: World) -> World:
     """Give a world of a worker and a hub, where access is checked every five minutes."""
-    world.set_setting(INTERVAL, "5m")
+    world.set_setting(INTERVAL, "4m60s")  # in two units, of which the first is not enough
     return world
 
 

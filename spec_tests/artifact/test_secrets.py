@@ -58,6 +58,7 @@ def test_a_deleted_secret_revokes_at_once(world: World) -> None:
     resolved.move_branch()
     for how, data in WITHOUT_TOKEN.items():
         when = f"after the Secret team-a/a-token {how}"
+        world.come_to_rest()
         replace_secret(world, data)
         for artifact in artifacts:
             revoked(world, artifact, "SecretNotFound", when)
@@ -85,8 +86,8 @@ def test_a_deleted_secret_revokes_at_once(world: World) -> None:
 @pytest.mark.rule("AR-REV-04")
 def test_an_artifact_resolves_once_its_secret_exists(world: World) -> None:
     """A private and a public artifact name a Secret that exists only in another namespace. Both
-    must report SecretNotFound. When the Secret gets a wrong token and then the right one, followed
-    by a newline, they must resolve at once.
+    must report SecretNotFound. When the Secret gets a wrong token and then the right one, between
+    a space and a line end, they must resolve at once.
     """
     private = world.repository("acme/weights", WEIGHTS, private=True)
     world.secret("later", private.token, namespace=world.namespace("team-b"))
@@ -95,11 +96,12 @@ def test_an_artifact_resolves_once_its_secret_exists(world: World) -> None:
         source = {"huggingFace": {"repository": repository.name, "secretRef": {"name": "later"}}}
         artifacts.append(world.unresolved(name, repository, spec={"source": source}))
         fails_to_resolve(world, artifacts[-1], "SecretNotFound", "whose Secret is only in team-b")
+    world.come_to_rest()
     world.secret("later", "unknown_token", namespace="team-a")
     revoked(world, artifacts[0], "AccessDenied", "after its Secret got a wrong token")
-    world.secret("later", f"{private.token}\n", namespace="team-a")
+    world.secret("later", f" {private.token}\r\n", namespace="team-a")
     for artifact in artifacts:
-        healthy(world, artifact, "after its Secret got the token and a newline", within_seconds=0)
+        healthy(world, artifact, "after its Secret got the token and whitespace", within_seconds=0)
 
 
 @pytest.mark.rule("AR-REV-04")

@@ -42,7 +42,7 @@ def wait_for_counts(warming: PrefetchWorld, artifact: Artifact, when: str, **cou
 
 def downloading(warming: PrefetchWorld, artifact: Artifact, percent: int) -> dict[str, Any]:
     """Return a Downloading entry with the given progress."""
-    return warming.entry(artifact, "Downloading", sizeBytes=1000, downloadedBytes=percent * 10)
+    return warming.entry(artifact, "Downloading", sizeBytes=10**11, downloadedBytes=percent * 10**9)
 
 
 @pytest.mark.rule("AR-RES-07")
@@ -66,6 +66,7 @@ def test_nodes_are_counted_by_their_state(warming: PrefetchWorld) -> None:
     warming.report("node-c", warming.entry(artifact))
     wait_for_counts(warming, artifact, "after every download ended", ready=3)
     wait_for_counts(warming, other, "after node-a stopped listing it", ready=1)
+    world.come_to_rest(60)  # A worker may count its nodes only now and then.
     world.api.delete(contract.API, "NodeModelStore", "node-b")
     when = "after the NodeModelStore of node-b was deleted"
     wait_for_counts(warming, artifact, when, ready=2)
@@ -149,6 +150,7 @@ def test_a_consumer_blocks_artifact_deletion(world: World) -> None:
     world.expect(
         "the terminating artifacts after the last Instance was deleted", held, ["deployed"]
     )
+    world.come_to_rest()
     with may_be_refused() as admission:
         warming.change("ModelDeployment", "second", model={"artifactRef": {"name": spare.name}})
     if admission.refused:  # The full operator freezes this reference.
@@ -202,6 +204,7 @@ def test_a_new_worker_keeps_a_referenced_artifact(worlds: Worlds) -> None:
     world.expect("the terminating artifacts after the restart", held, ["deployed", "mounted"])
     warming.delete("ModelDeployment", "deployed")
     world.expect("the terminating artifacts once only an Instance is left", held, ["mounted"])
+    world.come_to_rest()
     warming.delete("Instance", "mounted")
     world.expect(
         "the finalizers of the terminating artifacts after the last consumer was deleted",

@@ -23,6 +23,7 @@ def world(worlds: Worlds) -> World:
     """Give a worker and one registered node; the test sets its kubelet's configuration."""
     world = worlds(worker=True, plugins=False)
     PrefetchWorld(world).register("node-a")
+    world.come_to_rest()
     return world
 
 
@@ -54,11 +55,11 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
         "model-store-high-watermark": "90",
         "model-store-low-watermark": "60",
         "model-store-download-concurrency": "4",
-        "model-store-download-bandwidth": "100Mi",
+        "model-store-download-bandwidth": "3000M",
         "model-store-peer-sync": "false",
-        "model-artifact-no-proxy": "internal.example",
+        "model-artifact-no-proxy": "internal.example,.corp.example",
         "model-artifact-https-proxy": "http://proxy.example:3128",
-        "model-artifact-modelscope-endpoint": "https://mirror.example",
+        "model-artifact-modelscope-endpoint": "https://mirror.example:8443/model-scope",
         "model-artifact-ca-bundle": "company-ca",
     }
     for name, value in wanted.items():
@@ -68,17 +69,19 @@ def test_a_setting_reaches_the_node_within_a_minute(world: World, target: Any) -
     assert found["watermarks"] == {"highPercent": 90, "lowPercent": 60}, (
         "spec.watermarks a minute after the change"
     )
-    assert found["download"] == {"concurrency": 4, "bytesPerSecond": 100 << 20}, (
+    assert found["download"] == {"concurrency": 4, "bytesPerSecond": 3 * 10**9}, (
         "spec.download a minute after the change"
     )
     if "peer-sync" in target.features:
         assert found["peerSyncEnabled"] is False, "spec.peerSyncEnabled after the change"
-    assert found["hub"]["noProxy"] == "internal.example", "spec.hub.noProxy after the change"
+    assert found["hub"]["noProxy"] == wanted["model-artifact-no-proxy"], (
+        "spec.hub.noProxy after the change"
+    )
     assert found["hub"]["httpsProxy"] == "http://proxy.example:3128", (
         "spec.hub.httpsProxy after the change"
     )
     if "modelscope" in target.features:
-        assert found["hub"]["modelScopeEndpoint"] == "https://mirror.example", (
+        assert found["hub"]["modelScopeEndpoint"] == wanted["model-artifact-modelscope-endpoint"], (
             "spec.hub.modelScopeEndpoint after the change"
         )
     assert found["hub"]["caBundleConfigMap"] == "company-ca", (
@@ -290,7 +293,7 @@ def test_kubelets_thresholds_are_read_every_half_hour(world: World) -> None:
     with judging("NS-OWN-04"):
         version = world.node.store()["metadata"]["resourceVersion"]
         assert version == before, "the resourceVersion after half an hour without a change"
-    for percent, signal, value in ((70, "nodefs", "20%"), (90, "imagefs", "5Gi")):
+    for percent, signal, value in ((70, "nodefs", "22.5%"), (90, "imagefs", "5Gi")):
         kubelet["imageGCHighThresholdPercent"] = percent
         kubelet["evictionHard"] = {f"{signal}.available": value}
         world.advance(HALF_AN_HOUR)

@@ -106,6 +106,7 @@ def test_the_spec_is_the_effective_configuration(world: World) -> None:
     )
     assert spec["hub"]["huggingFaceEndpoint"] == world.hub.url, "spec.hub.huggingFaceEndpoint"
     owners = stored(world, "node-a2")["metadata"].get("ownerReferences")
+    world.come_to_rest()
     world.set_setting("model-store-download-concurrency", "4")
     with judging("NS-OWN-04"):
         world.expect(
@@ -169,6 +170,7 @@ def test_deleting_the_csi_driver_removes_every_store(world: World) -> None:
     PrefetchWorld(world).report("node-a", {"digest": OTHER_DIGEST, "state": "Ready"})
     set_driver(world, "node-a2", listed=False)
     world.advance(1)
+    world.come_to_rest()
     driver = world.api.get("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
     world.api.delete("storage.k8s.io/v1", "CSIDriver", contract.DRIVER)
     world.expect(
@@ -218,6 +220,7 @@ def test_a_deleted_node_store_is_recreated(world: World) -> None:
     world.stay_idle(5)
     spec = node.store()["spec"]
     for number in (1, 2):
+        world.come_to_rest()
         world.api.delete(contract.API, "NodeModelStore", "node-a")
         what = f"the spec of node-a's NodeModelStore after deletion number {number}"
         world.expect(what, lambda: node.store().get("spec"), spec)

@@ -99,7 +99,7 @@ def test_the_first_call_after_publication_mounts(world: World, *, addition: bool
     contract, the hub gets no request at all.
     """
     artifact = world.artifact()
-    theirs = world.artifact(namespace="team-b")
+    theirs = world.artifact("qwen2.5-0.5b", namespace="team-b")
     expect_answer(ask(world, artifact, "waiting"), "ABORTED", "the first mount on a cold node")
     ready(world, artifact)
     world.advance(0)  # The hub counts the bytes of a response only after it has sent them.
@@ -204,6 +204,9 @@ def test_a_model_scope_artifact_comes_from_its_own_hub(world: World) -> None:
         keep = [own, "tokenizer/vocab.txt"]
         spec = {"source": {"modelScope": source}, "allowPatterns": keep}
         artifact = world.artifact(repository=repository, spec=spec, keep=keep)
+        with judging("NS-AUT-06"):
+            expect_answer(ask(world, artifact), "ABORTED", "the first mount from ModelScope")
+        expect_delivery(world, artifact, f"a download of the files {keep} from ModelScope")
         expect_files(world.node, world.node.mount(artifact), artifact.tree)
         with judging("NS-DL-16"):
             hub.faults.add(Flip(offset=3), path="README.md")
@@ -283,19 +286,19 @@ def expect_endpoint_path(world: World) -> None:
 
 @pytest.mark.rule("NS-DL-10")
 def test_every_path_is_escaped_once(world: World) -> None:
-    """A repository's file names have spaces, URL syntax and Unicode in them. Each file is requested
-    below the endpoint's path, under its own name at the resolved commit, and is mounted under that
-    name.
+    """A repository has no owner, and its file names have spaces, URL syntax and Unicode in them.
+    Each file is requested below the endpoint's path, under its own name at the resolved commit, and
+    is mounted under that name.
     """
     tree = ExpectedTree(tuple(_named(name) for name in NAMES))
-    repository = world.repository("acme/odd-names", tree)
+    repository = world.repository("Odd_names-v1.5", tree)
     artifact = world.artifact(repository=repository)
     ask(world, artifact)
     ended(world, artifact)
     expect_endpoint_path(world)
     for entry in world.hub_requests("*/resolve/*", host="hub"):  # A listing may escape its folder.
         assert "%2f" not in entry.raw_path.lower(), "a path whose slashes have to stay as they are"
-    base = f"/acme/odd-names/resolve/{repository.commit}/"
+    base = f"/Odd_names-v1.5/resolve/{repository.commit}/"
     asked = {entry.path.removeprefix(base) for entry in world.hub_requests(base + "*", host="hub")}
     unknown = asked - set(NAMES)
     if unknown:

@@ -174,19 +174,23 @@ def collects_above(world: World, cap: int, artifact: Artifact) -> None:
 
 CAPS_DISK_BYTES: Final = 125 << 20
 CAPS: Final = (
-    ({"nodefsAvailable": "5%", "imagefsAvailable": "25%", "imageGCHighThresholdPercent": 90}, 70),
+    ({"nodefsAvailable": "5%", "imagefsAvailable": "24.9%", "imageGCHighThresholdPercent": 90}, 70),
     ({"nodefsAvailable": "5%", "imagefsAvailable": "8%", "imageGCHighThresholdPercent": 90}, 85),
     ({"imagefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 85),
     ({"nodefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 80),
     ({"nodefsAvailable": "1%", "imagefsAvailable": "1%"}, 80),
-    ({"nodefsAvailable": "24Mi", "imagefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 75),
-    ({"nodefsAvailable": "1%", "imagefsAvailable": "34Mi", "imageGCHighThresholdPercent": 99}, 67),
+    ({"nodefsAvailable": "25M", "imagefsAvailable": "1%", "imageGCHighThresholdPercent": 99}, 75),
+    (
+        {"nodefsAvailable": "1%", "imagefsAvailable": "34.1Mi", "imageGCHighThresholdPercent": 99},
+        67,
+    ),
     ({"nodefsAvailable": "5%", "imagefsAvailable": "8%", "imageGCHighThresholdPercent": 77}, 72),
-    ({"nodefsAvailable": "30%", "imagefsAvailable": "8%", "imageGCHighThresholdPercent": 90}, 65),
+    ({"nodefsAvailable": "29.9%", "imagefsAvailable": "8%", "imageGCHighThresholdPercent": 90}, 65),
 )
 """Kubelet's thresholds on a filesystem of 125 MiB, and the cap that they make of 95%.
 
-The quantities are 19.2% and 27.2%. Floating point could round an exact share up by a whole percent.
+The quantities are 19.1% and 27.3%. Floating point could round an exact share up by a whole percent.
+A percentage is just below a whole one, so that a plugin may round it up or keep its fraction.
 """
 
 

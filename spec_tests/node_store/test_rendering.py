@@ -161,8 +161,10 @@ def test_a_model_scope_artifact_is_an_inline_volume(world: World) -> None:
     for Hugging Face, with the artifact's Secret.
     """
     scope = ModelScopeWorld(world)
-    artifact = scope.unresolved("model", scope.repository(private=True))
+    artifact = scope.unresolved("model-0.5b", scope.repository(private=True))
     volume = only(volumes(rendered(world, deploy(world, artifact.name)), "csi"), "CSI volume")
     assert volume["volumeAttributes"] == artifact.attributes, "the volume's attributes"
     with judging("NS-MNT-02"):
-        assert volume.get("nodePublishSecretRef") == {"name": "model-token"}, "the volume's Secret"
+        assert volume.get("nodePublishSecretRef") == {"name": "model-0.5b-token"}, (
+            "the volume's Secret"
+        )

@@ -52,9 +52,11 @@ def test_the_status_follows_the_specs_generation(world: World) -> None:
         "pinned": [TINY.digest],
     }
     for key, value in changes.items():
+        world.come_to_rest()
         world.api.patch(contract.API, "NodeModelStore", world.node.name, {"spec": {key: value}})
         expect_observed(f"a change of spec.{key}", 5)
     for _ in range(2):  # the second object has the same generation and status as the first
+        world.come_to_rest()
         world.api.delete(contract.API, "NodeModelStore", world.node.name)
         world.configure(world.node.name)
         expect_observed("the NodeModelStore was created again", 30)

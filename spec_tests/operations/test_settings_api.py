@@ -162,13 +162,15 @@ def test_an_edit_reaches_the_nodes(world: World, *, addition: bool) -> None:
         return {"concurrency": spec["download"]["concurrency"], **spec["watermarks"]}
 
     assert configured()["concurrency"] == 8, "the node's download concurrency before any edit"
-    accepted(world, "model-artifact-revalidate-interval", "1m")
+    for interval in ("0.5h", "0m60s", "1m"):
+        accepted(world, "model-artifact-revalidate-interval", interval)
     accepted(world, "model-store-download-bandwidth", "100Mi")
     accepted(world, "model-store-download-bandwidth", "0")
     accepted(world, "model-store-download-concurrency", "1")
     accepted(world, "model-store-download-concurrency", "64")
     expected = {"concurrency": 64, "highPercent": 80, "lowPercent": 70}
     for mark, percent in (("high", 95), ("low", 94)):
+        world.come_to_rest()
         accepted(world, f"model-store-{mark}-watermark", str(percent))
         expected[f"{mark}Percent"] = percent
         world.expect(f"the node's spec after an edit of the {mark} watermark", configured, expected)
@@ -177,6 +179,12 @@ def test_an_edit_reaches_the_nodes(world: World, *, addition: bool) -> None:
         accepted(world, "model-store-download-concurrency", None)
         expected["concurrency"] = 8
         world.expect("the node's spec after the concurrency was set to null", configured, expected)
+    for quantity, rate in (("2e8", 2 * 10**8), ("2.5Gi", 5 << 29)):
+        accepted(world, "model-store-download-bandwidth", quantity)
+        what = f"the node's bytesPerSecond after an edit to {quantity}"
+        world.expect(
+            what, lambda: world.node.store()["spec"]["download"].get("bytesPerSecond"), rate
+        )
 
 
 @pytest.mark.rule("OP-SET-01")

@@ -190,7 +190,7 @@ def test_a_late_resolution_can_exceed_the_quota(warming: PrefetchWorld) -> None:
         until_over_quota(warming, "False")
         warming.report("node-b", warming.entry(later))
         until_over_quota(warming, "True")
-        warming.change("ModelStoreBinding", "grant", quota={"bytes": 20_000})
+        warming.change("ModelStoreBinding", "grant", quota={"bytes": "19.53125Ki"})  # 20,000
         until_over_quota(warming, "False")
 
 
@@ -291,7 +291,7 @@ def test_projected_usage_over_the_budget_is_refused(warming: PrefetchWorld) -> N
     must fit the quota, to the byte.
     """
     warming.label("node-a", {"pool": "a"})
-    warming.binding(quota=26_999)
+    warming.binding(quota="26.999k")
     warming.binding(namespace="team-b")
     warming.prefetch(warming.model("theirs", 7_000, "team-b"), namespace="team-b")
     first = warming.model("first", 10_000)
@@ -306,7 +306,7 @@ def test_projected_usage_over_the_budget_is_refused(warming: PrefetchWorld) -> N
         warming.wait_for_targets(count, name)
     with expect_refusal("a prefetch that projects 27,000 bytes under a quota of 26,999"):
         warming.prefetch(second, "other", placement=ONE_NODE)
-    warming.change("ModelStoreBinding", "grant", quota={"bytes": 27_000})
+    warming.change("ModelStoreBinding", "grant", quota={"bytes": "26.3671875Ki"})  # 27,000
     with expect_refusal("a prefetch with minReady 1 that projects 34,000 of 27,000 bytes"):
         warming.prefetch(second, "other", minReady=1)
     warming.prefetch(second, "other", placement=ONE_NODE)
@@ -326,7 +326,7 @@ def test_the_projection_follows_the_namespaces_changes(granted: PrefetchWorld) -
     project what all prefetches of the namespace ask for now, against the named binding's quota.
     """
     granted.label("node-b", {"pool": "b"})
-    granted.binding("small", quota=15_000)
+    granted.binding("small", quota="15e3")
     large = granted.model("of-16000", 16_000)
     medium = granted.model("of-15000", 15_000)
     tiny = granted.model("of-1", 1)

@@ -8,7 +8,7 @@ from spec_tests.access import expect_refusal
 from spec_tests.contract import one_file, pseudo_random
 from spec_tests.judging import OVERLAPS
 from spec_tests.scenario import Worlds
-from spec_tests.warming import PrefetchWorld, in_pool, registered
+from spec_tests.warming import NODE_BYTES, PrefetchWorld, in_pool, registered
 
 pytestmark = pytest.mark.worker
 
@@ -22,6 +22,8 @@ DEFAULTS: Final = {
     "bytesPerSecond": 0,
 }
 MARKS: Final = {"highPercent": 60, "lowPercent": 50}
+SUMMING_SECONDS: Final = 60
+"""How long a worker may put off a store's status, which sums up many nodes."""
 
 
 @pytest.fixture
@@ -77,11 +79,17 @@ def test_fields_are_overridden_one_by_one(warming: PrefetchWorld) -> None:
     """A store sets one download limit, and then the Settings of both change. The store must win in
     the field that it states, also with an explicit 0, and the Setting in the other.
     """
-    selector = {"matchExpressions": [{"key": "pool", "operator": "In", "values": ["gpu"]}]}
+    selector = {
+        "matchExpressions": [
+            {"key": "pool", "operator": "In", "values": ["tpu", "gpu"]},
+            {"key": "example.com/retired", "operator": "DoesNotExist"},
+        ]
+    }
     wait_for_spec(warming, "spare")
     warming.store(nodeSelector=selector, download={"concurrency": 3})
     wait_for_spec(warming, "gpu-1", store="pool", concurrency=3)
     wait_for_spec(warming, "spare")
+    warming.world.come_to_rest()
     warming.world.set_setting("model-store-download-concurrency", "5")
     warming.world.set_setting("model-store-download-bandwidth", "1Mi")
     warming.did("the Settings got a concurrency of 5 and a bandwidth of 1Mi")
@@ -136,6 +144,7 @@ def test_overlapping_stores_are_reported_and_the_first_name_wins(warming: Prefet
     wait_for_spec(warming, "gpu-1", store="b-all", concurrency=5, **MARKS)
     warming.change("ModelStore", "c-gpu", **in_pool("new"))
     overlap("False", "b-all", "c-gpu")
+    warming.world.come_to_rest(SUMMING_SECONDS)
     warming.label("gpu-2", {"pool": "new"})
     overlap("True", "b-all", "c-gpu")
     warming.delete("ModelStore", "c-gpu")
@@ -157,15 +166,17 @@ def test_a_store_reports_its_pool(warming: PrefetchWorld) -> None:
         return {"nodes": status.get("nodes"), **sizes}
 
     def expect(nodes: int, stored_bytes: int) -> None:
-        expected = {"nodes": nodes, "totalBytes": nodes * 10**9, "storedBytes": stored_bytes}
+        expected = {"nodes": nodes, "totalBytes": nodes * NODE_BYTES, "storedBytes": stored_bytes}
         warming.expect("the status of ModelStore pool", reported, expected, within_seconds=120)
 
     warming.store(labels=GPU)
     for node, stored_bytes in zip(NODES, (100, 20, 3), strict=True):
         warming.report(node, stored_bytes=stored_bytes)
     expect(2, 120)
+    warming.world.come_to_rest(SUMMING_SECONDS)
     warming.report("gpu-2", stored_bytes=50)
     expect(2, 150)
+    warming.world.come_to_rest(SUMMING_SECONDS)
     warming.label("gpu-1", {"pool": None})
     expect(1, 50)
 
@@ -180,7 +191,7 @@ def test_a_prefetch_requires_a_binding_in_its_namespace(warming: PrefetchWorld) 
     warming.binding(namespace="team-b")
     with expect_refusal("a prefetch in team-a, whose binding exists only in team-b"):
         warming.prefetch(artifact)
-    warming.binding(allowPinned=True)
+    warming.binding(quota="0.5Gi", allowPinned=True)
     warming.prefetch(artifact, retention={"pinned": True})
 
 
@@ -226,10 +237,10 @@ def test_the_budget_only_grows_and_is_compared_by_value(admission: PrefetchWorld
     refused, and an equal or larger one admitted.
     """
     admission.binding(quota="1Gi")
-    for smaller in ("1G", "1023Mi", "1073741823", "0"):
+    for smaller in ("1G", "1023Mi", "0.99Gi", "1e9", "1073741823", "0"):
         with expect_refusal(f"lowering a quota from 1Gi to {smaller}"):
             admission.change("ModelStoreBinding", "grant", quota={"bytes": smaller})
-    for enough in ("1024Mi", 1073741824, "1100M", "1.5Gi", "2G", "10G"):
+    for enough in ("1024Mi", 1073741824, "1100M", "1.5Gi", "2e9", "10G"):
         admission.change("ModelStoreBinding", "grant", quota={"bytes": enough})
     with expect_refusal("lowering a quota that has grown to 10G to 9G, and allowing pins"):
         admission.change("ModelStoreBinding", "grant", quota={"bytes": "9G"}, allowPinned=True)

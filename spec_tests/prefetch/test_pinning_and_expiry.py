@@ -211,6 +211,7 @@ def test_pins_and_configuration_do_not_undo_each_other(warming: PrefetchWorld) -
     warming.report("node-a", warming.entry(artifact))
     warming.wait_for_pins("node-a", artifact)
     with never_unpinned(warming, "while a Setting and a store changed", artifact):
+        warming.world.come_to_rest()
         warming.world.set_setting("model-store-download-concurrency", "3")
         warming.did("the Setting of the concurrency became 3")
         expect(3, artifact)
@@ -257,9 +258,9 @@ def test_a_copy_unused_for_the_ttl_is_unpinned(warming: PrefetchWorld) -> None:
     warming.wait_for_pins("node-a", artifact)
     warming.report("node-a", warming.entry(artifact, unused_hours=50))
     warming.wait_for_pins("node-a")
-    warming.change("ModelPrefetch", "warm", retention={"ttlAfterLastUse": "48h30m"})
+    warming.change("ModelPrefetch", "warm", retention={"ttlAfterLastUse": "45h210m"})
     warming.wait_for_pins("node-b", artifact)
-    warming.prefetch(artifact, "longer", retention={"pinned": True, "ttlAfterLastUse": "100h"})
+    warming.prefetch(artifact, "longer", retention={"pinned": True, "ttlAfterLastUse": "99.5h"})
     warming.wait_for_pins("node-a", artifact)
 
 

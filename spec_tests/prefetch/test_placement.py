@@ -197,11 +197,13 @@ def test_a_node_selector_selects_matching_nodes(warming: PrefetchWorld, artifact
         warming.label(node, {label: value})
         wait_for_targets(warming, artifact, matching)
     metadata = {"name": "gpu-3", "labels": {**labels, "rack": "", "kubernetes.io/arch": "amd64"}}
+    warming.world.come_to_rest()
     warming.api.create(
         {"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"unschedulable": True}}
     )
     warming.did("a matching Node joined, cordoned and not yet ready")
     warming.wait_for_targets(len(labelled(warming, matching)))
+    warming.world.come_to_rest()
     warming.api.delete("v1", "Node", "gpu-3")
     warming.did("a matching Node was deleted")
     warming.wait_for_targets(len(labelled(warming, matching)))

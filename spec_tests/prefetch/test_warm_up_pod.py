@@ -148,6 +148,7 @@ def test_a_node_that_leaves_the_targets_loses_its_pod(
     wait_for_pods(warming, "node-b", "node-c")
     name = live_pods(warming)[1]["metadata"]["name"]
     failed = {"status": {"phase": "Failed"}}
+    warming.world.come_to_rest()
     warming.api.patch("v1", "Pod", name, failed, namespace="team-a", subresource="status")
     warming.did("the warm-up Pod of node-c failed")
     wait_for_pods(warming, "node-b", "node-c")
@@ -158,11 +159,11 @@ def test_a_node_that_leaves_the_targets_loses_its_pod(
 
 @pytest.mark.rule("MP-POD-01")
 def test_many_targets_all_get_a_pod(worlds: Worlds) -> None:
-    """A prefetch with a name of 63 characters and a minReady of 1 targets ten nodes. Every node
-    must get a warm-up Pod, without any further event.
+    """A prefetch with a name of 63 characters and a minReady of 1 targets ten nodes. All names
+    have dots. Every node must get a warm-up Pod, without any further event.
     """
-    nodes = tuple(f"node-{number}" for number in range(10))
-    name = "w" * 63
+    nodes = tuple(f"ip-{number}.ec2.internal" for number in range(10))
+    name = "w" * 58 + "-v1.5"
     warming = PrefetchWorld(worlds(nodes=nodes, worker=True, plugins=False))
     warming.store()
     warming.binding()
@@ -204,7 +205,7 @@ def test_the_pod_has_the_same_volume_as_a_consumer(warming: PrefetchWorld) -> No
     assert identities(warming.pods()) == [], "the warm-up Pods of an artifact without a digest"
     warming.unlock(private)
     wait_for_volumes(warming, private)
-    public = warming.world.artifact("public")
+    public = warming.world.artifact("public-0.5b")
     warming.change("ModelPrefetch", "warm", artifactRef={"name": public.name})
     wait_for_volumes(warming, public)
     twin = warming.world.artifact("twin")
@@ -351,7 +352,7 @@ def test_the_pods_image_follows_the_setting(warming: PrefetchWorld, artifact: Ar
     assert images == {"gpustack/mirrored-python:3.12-alpine"}, (
         "the warm-up Pods' images without a Setting"
     )
-    wanted = "registry.example/busybox:1.36"
+    wanted = f"registry.example:5000/tools/busybox:1.36@sha256:{'ab' * 32}"
     warming.world.set_setting("model-prefetch-warmup-image", wanted)
     for name, seconds in (("soon", 2), ("later", 58)):  # a Setting may take a minute
         warming.world.advance(seconds)

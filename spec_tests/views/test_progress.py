@@ -82,7 +82,7 @@ def test_progress_sums_node_statuses(world: World) -> None:
     """
     warming = PrefetchWorld(world)
     artifact = warming.model("model", 10_000)
-    twin = warming.model("twin", 10_000, "team-b")
+    twin = warming.model("twin-0.5b", 10_000, "team-b")
     other = warming.model("model", 500, "team-b")
     for node in NODES:
         warming.register(node)

@@ -99,7 +99,7 @@ def test_node_store_printer_columns(warming: PrefetchWorld, *, addition: bool) -
     """
     states = ("Ready", "Ready", "Ready", "Downloading", "Downloading", "Failed")
     models = [{"digest": f"sha256:{n:064x}", "state": state} for n, state in enumerate(states)]
-    capacity = {"totalBytes": 10**9, "storedBytes": 10**8, "usedPercent": 35}
+    capacity = {"totalBytes": 10**12, "storedBytes": 10**11, "usedPercent": 35}
     warming.world.write_node_status(warming.world.node.store(), capacity=capacity, models=models)
     warming.did("node-a reported two downloads")
     cells = wait_for_cells(warming, "nodemodelstores", "node-a", Downloading="2")

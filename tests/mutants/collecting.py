@@ -116,6 +116,12 @@ def ignores_imagefs_in_the_cap(original: Any, name: str, *rest: Any) -> Any:
     return original(name, *rest)
 
 
+@breaks("NS-GC-10", "OP-CAP-02")
+@wrapping(capacity, "_share")
+def reads_only_whole_percentages(original: Any, name: str, text: str, *rest: Any) -> Any:
+    return original(name, "" if "." in text and text.endswith("%") else text, *rest)
+
+
 @breaks("NS-GC-10")
 @wrapping(capacity, "_share")
 def rounds_a_quantitys_share_down(

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from gpustack_delivery.api_types import stores
 from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS, MODEL_STORE_BINDINGS, Resource
 from gpustack_delivery.api_types.stores import ModelStoreBinding
 from gpustack_delivery.decisions.prefetches import admission as verdicts
@@ -136,6 +137,13 @@ def accepts_nodes_outside_the_binding(patch: Patch) -> None:
 @breaks("MP-BUD-08")
 def checks_pinning_only_on_create(patch: Patch) -> None:
     _allow_on_update(patch, "spec.retention.pinned")
+
+
+@breaks("MP-BUD-04", "MP-BUD-09", "MP-RES-04")
+@wrapping(stores, "parse_bytes")
+def reads_a_fractional_quota_as_zero(original: Any, quantity: str | int) -> Any:
+    """Deliberate bug: drop the second result of Go's `Quantity.AsInt64`, which fails for 1.5Gi."""
+    return 0 if "." in str(quantity) and str(quantity).endswith("i") else original(quantity)
 
 
 @breaks("MP-BUD-09")
