@@ -22,6 +22,12 @@ _ROUTES: Final = {
     "warm-nodes.pods.worker.gpustack.ai": "placement",
     "modelartifacts-in-use.validate.worker.gpustack.ai": "validate",
 }
+# Earlier charts name them like this, with fixed paths. A rollback restores those before the Pods.
+_NAMES: Final = {
+    *_ROUTES,
+    "placement.pods.worker.gpustack.ai",
+    "modelartifacts-deletion.validate.worker.gpustack.ai",
+}
 
 
 def with_secret_path(webhook: Json) -> Json:
@@ -35,7 +41,7 @@ def with_secret_path(webhook: Json) -> Json:
 
 
 class SecretPaths:
-    """The paths that the worker's configurations give their webhooks that fail open."""
+    """The paths that the worker's configurations give the webhooks that name nodes or Pods."""
 
     def __init__(self, configurations: Sequence[tuple[Resource, str]]) -> None:
         self._configurations = configurations
@@ -57,5 +63,5 @@ class SecretPaths:
             webhook["clientConfig"].get("service", {}).get("path", "")
             for configuration in found
             for webhook in configuration.get("webhooks") or ()
-            if webhook.get("failurePolicy") == "Ignore"
+            if webhook["name"] in _NAMES
         )

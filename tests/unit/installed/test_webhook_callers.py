@@ -93,6 +93,22 @@ def test_only_the_configured_path_learns_of_nodes_and_pods(
     assert revealed in ask(installation, service["path"], review)[1]
 
 
+@pytest.mark.parametrize("policy", ["Ignore", "Fail"])
+def test_a_changed_failure_policy_changes_no_answer(
+    installation: Installation, policy: str
+) -> None:
+    """During an outage, an administrator may let all webhooks fail open, with their fixed paths."""
+    client = installation.cluster.client
+    configuration, service = failing_open(installation, *OF_ARTIFACTS)
+    changed = [one | {"failurePolicy": policy} for one in configuration["webhooks"]]
+    client.patch(REGISTRATION, *OF_ARTIFACTS, {"webhooks": changed})
+    try:
+        assert ask(installation, "/validate", DELETION)[0] == 403
+        assert "server" in ask(installation, service["path"], DELETION)[1]
+    finally:
+        client.patch(REGISTRATION, *OF_ARTIFACTS, {"webhooks": configuration["webhooks"]})
+
+
 def test_a_lost_path_refuses_no_pod_and_is_replaced(installation: Installation) -> None:
     """Argo CD's option Replace removes what the worker has written."""
     configuration, service = failing_open(installation, *OF_PODS)
@@ -108,6 +124,8 @@ def test_the_path_of_an_earlier_chart_is_served_and_left_alone(installation: Ins
     configuration, service = failing_open(installation, *OF_PODS)
     secret = service["path"]
     service["path"] = "/placement"
+    name = configuration["webhooks"][-1]["name"]
+    configuration["webhooks"][-1]["name"] = "placement.pods.worker.gpustack.ai"
     client.update(configuration)
     installation.clock.advance(61)
     installation.cluster.settle()
@@ -115,6 +133,7 @@ def test_the_path_of_an_earlier_chart_is_served_and_left_alone(installation: Ins
     configuration, service = failing_open(installation, *OF_PODS)
     assert service["path"] == "/placement"
     service["path"] = secret
+    configuration["webhooks"][-1]["name"] = name
     client.update(configuration)
     assert "affinity" in stored(installation, pod(INLINE))
 

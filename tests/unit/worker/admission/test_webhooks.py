@@ -74,7 +74,8 @@ def warnings_of_deletion(client: WebhookClient) -> list[str]:
     metadata = {"name": "qwen", "namespace": "team", "finalizers": [FINALIZER]}
     old = {"metadata": metadata}
     service = {"path": "/validate/secret/modelartifacts"}
-    webhook = {"failurePolicy": "Ignore", "clientConfig": {"service": service}}
+    name = "modelartifacts-in-use.validate.worker.gpustack.ai"
+    webhook = {"name": name, "clientConfig": {"service": service}}
     client.kube.put(VALIDATING_WEBHOOKS, {"metadata": {"name": "ours"}, "webhooks": [webhook]})
     response = client.review(
         "modelartifacts", path="/validate/secret", namespace="team", operation="DELETE", old=old
