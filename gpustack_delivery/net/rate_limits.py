@@ -28,7 +28,8 @@ _PARAMETER: Final = re.compile(r"\b(r|t|remaining|reset)\s*=\s*(\d{1,12})\b")
 _SECONDS: Final = re.compile(r'[\s"]*(\d{1,20}(?:\.\d+)?)\s*s?[\s"]*(?:,.*)?')
 _EPOCH: Final = 10**9  # a larger reset value is a Unix time, not a duration
 _TOO_MANY_REQUESTS: Final = 429
-_QUOTA: Final = re.compile(r"\bq\s*=\s*(\d{1,12})\b")
+_QUOTA: Final = re.compile(r"(?:^|\b(?:q|limit)\s*=)\s*(\d{1,12})\b")
+_QUOTA_HEADERS: Final = ("RateLimit-Policy", "RateLimit", "RateLimit-Limit", "X-RateLimit-Limit")
 
 type _Bucket = tuple[str, bool, int]
 
@@ -105,10 +106,12 @@ def requested_pause(headers: Mapping[str, str], now: float, reserve: float = 0.0
     pauses = []
     for remaining, reset in _windows(headers):
         if float(remaining) <= reserve:
-            seconds = float(reset) + 1  # the server rounds down
+            seconds = float(reset)
+            if seconds > 1000 * _EPOCH:  # a Unix time in milliseconds
+                seconds /= 1000
             if seconds > _EPOCH:
                 seconds -= sent
-            pauses.append(seconds)
+            pauses.append(seconds + 1)  # the server rounds down
     if not pauses:
         pauses.append(_retry_after(headers.get("Retry-After"), sent))
     return min(max(*pauses, 0.0), MAX_PAUSE_SECONDS)
@@ -190,7 +193,8 @@ class RateLimits:
         remaining = min((float(left) for left, _ in _windows(headers)), default=None)
         if remaining is None:
             return
-        stated = min(map(float, _QUOTA.findall(headers.get("RateLimit-Policy", ""))), default=0.0)
+        quotas = (one for name in _QUOTA_HEADERS for one in _QUOTA.findall(headers.get(name, "")))
+        stated = min(map(float, quotas), default=0.0)
         ends = self._clock.monotonic() + requested_pause(headers, self._clock.now(), remaining)
         with self._lock:
             limit = stated or max(self._windows.get(key, _Window()).limit, remaining)

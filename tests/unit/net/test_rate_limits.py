@@ -46,6 +46,10 @@ MODELS = "https://hub.example/api/models"
             {"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": f"{2 * 10**9 + 50}", "Date": LATE},
             51,
         ),
+        (
+            {"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": "2000000050000", "Date": LATE},
+            51,
+        ),
         ({"X-RateLimit-Remaining": "3", "X-RateLimit-Reset": "50"}, 0),
         ({"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": "9" * 400}, 3600),
         ({"X-RateLimit-Remaining": "9" * 5000, "X-RateLimit-Reset": "50"}, 0),
@@ -139,3 +143,29 @@ def test_a_new_leader_knows_the_reserve_and_finishes_what_it_has_begun() -> None
         assert limits.left(MODELS, None) == 0
     with leaving_a_reserve():
         assert limits.left(MODELS, None) == 10
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        {"RateLimit": "limit={limit}, remaining={left}, reset=9"},
+        {
+            "RateLimit-Limit": "{limit};w=60",
+            "RateLimit-Remaining": "{left}",
+            "RateLimit-Reset": "9",
+        },
+        {
+            "X-RateLimit-Limit": "{limit}",
+            "X-RateLimit-Remaining": "{left}",
+            "X-RateLimit-Reset": "9",
+        },
+    ],
+)
+def test_a_smaller_limit_of_one_server_has_a_smaller_reserve(form: dict[str, str]) -> None:
+    """A gateway may limit each route differently, and an administrator may lower a limit."""
+    limits = RateLimits(SteppedClock())
+    for limit, left, wait in ((1000, 999, 0), (60, 59, 0), (60, 15, 10)):
+        headers = {name: value.format(limit=limit, left=left) for name, value in form.items()}
+        limits.record(MODELS, None, 200, CaseInsensitiveDict(headers))
+        with leaving_a_reserve():
+            assert limits.left(MODELS, None) == wait
