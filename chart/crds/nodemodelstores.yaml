@@ -248,7 +248,7 @@ spec:
                       importedTime:
                         type: string
                         format: date-time
-                        description: When the copy was imported on this node; absent on a download.
+                        description: When the copy was imported on this node; absent if it was only downloaded.
                       stalled:
                         type: boolean
                         description: Whether Pods wait for this download, and it has gained nothing for five minutes.

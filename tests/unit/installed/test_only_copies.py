@@ -5,7 +5,10 @@ import pytest
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.grant import GrantSpec
+from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.decisions.only_copies import Holder, has_source, keepers
+from gpustack_delivery.store.layout import hex_of
+from gpustack_delivery.store.markers import read_marker
 from spec_tests.targets.loopback import free_port
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.installed.installation import API, FILES, installed
@@ -60,6 +63,22 @@ def test_an_import_is_kept_while_it_is_named_and_has_no_source(env, digest, caps
     env.resolved("from-the-hub", "team-b")
     client.delete(API, "ModelArtifact", "named", namespace="team-a")
     until_kept_on(env)
+
+
+def test_an_import_keeps_a_copy_that_the_node_had_downloaded(env, tmp_path):
+    env.artifact("from-the-hub", "team-a")
+    digest = env.resolved("from-the-hub", "team-a")
+    assert env.mounted("reader", "from-the-hub", "team-a", node="node-b") == FILES
+    cache = env.cluster.nodes[1].cache_root
+    assert main(["export", "--cache-root", str(cache), str(tmp_path)]) == 0
+    assert main(["import", "--cache-root", str(cache), str(tmp_path)]) == 0
+    spec = {"source": MODEL_SCOPE, "expectedDigest": digest}
+    create(env, "ModelArtifact", "named", "team-b", spec=spec)
+    env.resolved("named", "team-b")
+    until_kept_on(env, "node-b")
+    stored = read_marker(cache / "published" / hex_of(digest), digest)
+    assert stored.imported_at >= int(stored.published_at)
+    assert stored.source is ByteSource.HUB
 
 
 def test_only_a_check_since_the_import_shows_that_a_source_has_the_model():
