@@ -12,8 +12,8 @@ from gpustack_delivery.api_types.resources import (
     SELF_ACCESS_REVIEWS,
 )
 from gpustack_delivery.api_types.wire import present
-from gpustack_delivery.errors import ConfigurationError, DeliveryError
-from gpustack_delivery.kube.objects import get_or_none
+from gpustack_delivery.errors import ConfigurationError, DeliveryError, NotFoundError
+from gpustack_delivery.kube.objects import get_or_none, list_all
 from gpustack_delivery.ports import Kube
 
 
@@ -34,6 +34,17 @@ def require_rights(kube: Kube, args: argparse.Namespace) -> None:
             lacking.append(f"{right} in {namespace}" if namespace else right)
     if lacking:
         raise DeliveryError(f"you may not {', '.join(lacking)}: ask the cluster's administrator")
+
+
+def require_definitions(kube: Kube) -> None:
+    """Raise DeliveryError if the CRDs are older than grants. Helm never upgrades them."""
+    try:
+        next(list_all(kube, MODEL_GRANTS), None)
+    except NotFoundError:
+        raise DeliveryError(
+            "the cluster's CRDs lack ModelGrant: apply this release's CRDs and upgrade the chart, "
+            "then check with `gpustack-delivery doctor`"
+        ) from None
 
 
 def require_namespaces(kube: Kube, namespaces: Iterable[str]) -> None:

@@ -24,7 +24,11 @@ from gpustack_delivery.cli.cluster_flags import add_cluster_arguments
 from gpustack_delivery.cli.fleet.local import files_of, read_models
 from gpustack_delivery.cli.fleet.placing import rank_nodes
 from gpustack_delivery.cli.fleet.plugins import CutOffError, Plugins, add_plugin_namespace
-from gpustack_delivery.cli.fleet.preflight import require_namespaces, require_rights
+from gpustack_delivery.cli.fleet.preflight import (
+    require_definitions,
+    require_namespaces,
+    require_rights,
+)
 from gpustack_delivery.cli.fleet.sending import NoRoomError, send
 from gpustack_delivery.cli.fleet.session import add_dry_run, note, session
 from gpustack_delivery.cli.revisions import HUBS, add_pattern_arguments, hub_kind
@@ -91,6 +95,7 @@ def run(args: argparse.Namespace) -> int:
     _artifact(args, f"sha256:{'0' * 64}", namespaces[0], alone=True)  # checks the flags early
     with session(args) as (kube, _):
         require_rights(kube, args)
+        require_definitions(kube)
         require_namespaces(kube, namespaces)
         _plugins(kube, args)
         items, count = _upload_all(kube, args, namespaces)

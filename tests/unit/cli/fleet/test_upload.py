@@ -19,7 +19,7 @@ from gpustack_delivery.decisions.node.capacity import effective
 from gpustack_delivery.host.linux import SystemClock
 from gpustack_delivery.store.media import importing, uploading
 from tests.unit.cli.doctor.test_cluster import pod
-from tests.unit.cli.fleet.harness import NODES, killed, model
+from tests.unit.cli.fleet.harness import NODES, killed, model, open_fleet
 from tests.unit.cli.test_without_linux import on_macos
 from tests.unit.installed.installation import API
 
@@ -300,6 +300,17 @@ def test_namespaces_and_rights_are_checked_before_the_hashing(fleet, tmp_path):
     assert "create modelgrants" in said
     assert "get pods in gpustack-system" in said
     assert "create pods/exec in gpustack-system" in said
+
+
+def test_the_crds_of_release_0_6_stop_an_upload_before_the_hashing(tmp_path):
+    """Helm does not upgrade CRDs. Those lack ModelGrant, and would prune the source `uploaded`."""
+    model(tmp_path / "model", 26)
+    with open_fleet(tmp_path) as old:
+        name = "modelgrants.worker.gpustack.ai"
+        old.env.cluster.client.delete("apiextensions.k8s.io/v1", "CustomResourceDefinition", name)
+        said = old.run("upload", tmp_path / "model", "-n=team-a", status=1).err
+    assert "the cluster's CRDs lack ModelGrant" in said
+    assert "gpustack-delivery doctor" in said
 
 
 def test_kubectl_keeps_the_context_in_which_the_command_began(fleet, tmp_path, monkeypatch):
