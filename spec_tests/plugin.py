@@ -57,11 +57,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     for option, shown, text in (
         ("--manifest", "FILE", "TOML: what is under test, and how --target processes starts it"),
-        (
-            "--expected-failures",
-            "FILE",
-            "TOML: the tests known to fail; see docs/conformance-reports.md",
-        ),
+        ("--expected-failures", "FILE", "TOML: tests known to fail; docs/conformance-manifest.md"),
         (
             "--idle-rights",
             "FILE",
