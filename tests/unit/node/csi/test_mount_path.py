@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from gpustack_delivery.errors import UnreachableError
+from gpustack_delivery.errors import HostError, UnreachableError
 from gpustack_delivery.store.files import record_name
+from gpustack_delivery.store.ledger import references
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import FILES, NodeHarness
 
@@ -81,6 +82,19 @@ def test_a_record_has_the_name_by_which_the_operator_removes_it(node: NodeHarnes
     assert record.read_text() == content
     assert node.unpublish("u1", volume_id="another") == ("OK", "")
     assert recorded_names(node) == {"csi-u2.json": "csi-u2"}
+
+
+def test_a_record_keeps_its_earlier_name_until_the_new_one_is_written(node, monkeypatch) -> None:
+    def fail(_path, _record):
+        raise HostError("the disk is full")
+
+    node.start_with_mount()
+    node.stop()
+    (record,) = node.reference_files()
+    earlier = record.rename(record.with_name(record_name(str(node.target("u1")))))
+    monkeypatch.setattr(references, "write_unsynced", fail)
+    node.start()
+    assert recorded_names(node) == {earlier.name: "csi-u1"}
 
 
 @pytest.mark.parametrize("volume_id", ["../digests/x", "x" * 300, "x\n"])
