@@ -2,8 +2,7 @@
 
 The configured concurrency is a ceiling. Below it, a node uses what has been shown to work:
 
-- `Window`: twice the streams that would carry the present rate, if each ran at its best speed
-  and waited only the source's least latency for each response.
+- `Window`: twice the streams that would carry the present rate, if each ran at its best speed.
   While a source limits each connection, the streams keep their speed, and their number doubles.
   Once the link, the disk or the CPU is full, more streams only divide the rate, and it stays.
   If the first streams were enough, the node returns to them for a while. Among peers, it also
@@ -58,7 +57,7 @@ _KEPT: Final = 0.75
 """The part of the window or the memory that outlasts one bad period, as when the disk pauses."""
 _RATE_SECONDS: Final = 2.0
 """A window's rate is averaged over this time."""
-_MOST_LATENCY: Final = 0.5
+_MOST_LATENCY: Final = 0.75
 """At most this part of a request counts as latency: a tiny body says nothing about the speed."""
 _IGNORED_SECONDS: Final = 2.0
 _IGNORED_LATENCIES: Final = 10
@@ -116,15 +115,15 @@ class Window:
         A best speed that was measured while something else used the link is too low. Every later
         rate then seems to be the merit of more streams, and only a new measurement can correct it.
 
-        More streams share the memory, so their requests are shorter and spend more time on latency.
-        That must not look like a full link, or the window would stop growing far too early.
+        Speeds leave out the source's latency. More streams share the memory, so their requests are
+        shorter and spend more time on it, which would otherwise look like a full link.
         """
         rate = period.size_bytes / period.seconds
         average = self.rate + (rate - self.rate) * min(1.0, period.seconds / _RATE_SECONDS)
         latency_seconds = min(period.latency_seconds, _MOST_LATENCY * period.open_seconds)
         speed = period.size_bytes / max(period.open_seconds - latency_seconds, _SHORTEST_SECONDS)
         best_speed = max(self.best_speed, speed)
-        needed = rate / best_speed + latency_seconds / period.seconds
+        needed = period.open_seconds / period.seconds * speed / best_speed
         # A larger window is still shrinking, and its best speed may be out of date.
         adds_nothing = max(needed, self.streams / 2) < _GAIN * first
         is_crowded = speed < min(_CROWDED_PART * best_speed, _CROWDED_BYTES_PER_SECOND)

@@ -71,11 +71,11 @@ def behind_a_latency(window: Window, link: float, memory: float) -> Window:
     return window.after(period, 64)
 
 
-@pytest.mark.parametrize(("link", "most"), [(9000, 64), (50, 16)])
-def test_the_latency_of_shorter_requests_is_not_taken_for_a_full_link(link, most):
+@pytest.mark.parametrize(("link", "settled"), [(9000, 64), (400, 8), (125, 8), (50, 8)])
+def test_latency_is_taken_neither_for_a_full_link_nor_for_a_free_one(link, settled):
     window = Window()
-    streams = [(window := behind_a_latency(window, link * MB, 160 * MB)).streams for _ in range(5)]
-    assert max(streams) == most
+    streams = [(window := behind_a_latency(window, link * MB, 160 * MB)).streams for _ in range(30)]
+    assert set(streams[10:]) == {settled}
 
 
 @pytest.mark.parametrize(
