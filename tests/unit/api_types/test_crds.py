@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
+from emulator.features import OLDEST_MINOR, Features
 from emulator.kinds.rules import CelRules
 from gpustack_delivery.api_types import artifact, node_store, prefetch, stores
 from gpustack_delivery.api_types.manifest import is_digest
@@ -316,7 +317,8 @@ def test_expected_digest_pattern_agrees_with_is_digest() -> None:
 )
 def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, expected: str) -> None:
     """The CRDs' CEL rules reject values such as `10GB` or `3d`, and show a valid spelling."""
-    broken = [str(cause) for cause in CelRules(schema(plural)).broken({"spec": spec}, None)]
+    rules = CelRules(schema(plural), Features(OLDEST_MINOR))
+    broken = [str(cause) for cause in rules.broken({"spec": spec}, None)]
     expected_matches = [True] if expected else []
     assert [expected in cause for cause in broken] == expected_matches
 
