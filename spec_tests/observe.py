@@ -219,7 +219,10 @@ class UserClient:
         headers = {**self._headers, "Accept": accept}
         request = Request(self._server + path, headers=headers)  # noqa: S310 - the emulated API server
         with _open(request, self._context) as response:
-            return [json.loads(response.readline()) for _ in range(count)]
+            try:
+                return [json.loads(response.readline()) for _ in range(count)]
+            except TimeoutError:
+                raise AssertionError(f"the watch {path} sent fewer events than {count}") from None
 
     def table(self, path: str) -> dict[str, Any]:
         """Return a collection as the table that kubectl prints."""
