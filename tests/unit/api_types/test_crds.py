@@ -318,7 +318,7 @@ def test_expected_digest_pattern_agrees_with_is_digest() -> None:
 def test_invalid_units_are_rejected_with_an_example(plural: str, spec: Json, expected: str) -> None:
     """The CRDs' CEL rules reject values such as `10GB` or `3d`, and show a valid spelling."""
     rules = CelRules(schema(plural), Features(OLDEST_MINOR))
-    broken = [str(cause) for cause in rules.broken({"spec": spec}, None)]
+    broken = [str(cause) for cause in rules.broken({"spec": spec}, None, ratchets=False)]
     expected_matches = [True] if expected else []
     assert [expected in cause for cause in broken] == expected_matches
 
