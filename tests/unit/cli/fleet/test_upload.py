@@ -193,7 +193,7 @@ def test_a_killed_upload_returns_to_its_node_and_sends_only_the_rest(fleet, tmp_
 def test_an_upload_that_is_killed_between_its_grants_is_finished(fleet, tmp_path):
     model(tmp_path, 14)
     words = ("upload", tmp_path, "--grant=team-a", "--grant=team-b", "--node=node-a")
-    killed(*words, at=13)
+    killed(*words, at=14)
     assert grants(fleet, digest_of(fleet, tmp_path)) == ["team-a"]
     (item,) = fleet.run(*words, "-o=json").items
     assert grants(fleet, item["digest"]) == ["team-a", "team-b"]
