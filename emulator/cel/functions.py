@@ -1,11 +1,15 @@
 """CEL's operators, functions and macros on JSON values."""
 
+import json
 import re
+from base64 import b64decode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
+from emulator.contracts import Json
 from emulator.errors import MISTAKE_OR_GAP
 from emulator.go_regexp import compile_go
 from emulator.timestamps import duration_of, go_duration_of
@@ -46,6 +50,7 @@ def _timestamp(text: str) -> datetime:
 
 
 _TYPED_FORMATS: Mapping[str, Callable[[str], Any]] = {
+    "byte": b64decode,
     "date": _timestamp,
     "date-time": _timestamp,
     "duration": duration_of,
@@ -53,7 +58,7 @@ _TYPED_FORMATS: Mapping[str, Callable[[str], Any]] = {
 
 
 def typed(evaluate: Eval, format_: str) -> Eval:
-    """Return `evaluate` with its string read as the time or duration that a format makes it."""
+    """Return `evaluate` with its string read as the bytes, time or duration of its format."""
     parse = _TYPED_FORMATS.get(format_)
     if parse is None:
         return evaluate
@@ -116,11 +121,11 @@ def _short_circuit(left: Eval, right: Eval, decides: bool) -> Eval:  # noqa: FBT
     return evaluate
 
 
-def combine(operator: str, left: Eval, right: Eval) -> Eval:
-    """Return a function that evaluates a binary operator."""
+def combine(operator: str, left: Eval, right: Eval, schema: Json) -> Eval:
+    """Return a function that evaluates a binary operator. `schema` is the left operand's."""
     if operator in ("||", "&&"):
         return _short_circuit(left, right, operator == "||")
-    function = _OPERATORS[operator]
+    function = _OPERATORS.get(operator) or partial(_BY_SCHEMA[operator], schema)
 
     def evaluate(scope: Scope) -> Any:
         first = left(scope)
@@ -133,10 +138,50 @@ def combine(operator: str, left: Eval, right: Eval) -> Eval:
     return evaluate
 
 
-def _equal(first: Any, second: Any) -> bool:
-    if isinstance(first, bool) != isinstance(second, bool):
-        return False
-    return bool(first == second)
+def _by_key(schema: Json, items: list[Any]) -> dict[Any, Any] | None:
+    """Return the items of a list of the type `set` or `map`, in which order means nothing."""
+    match schema.get("x-kubernetes-list-type"):
+        case "set":
+            return {json.dumps(item, sort_keys=True): item for item in items}
+        case "map":
+            keys = schema["x-kubernetes-list-map-keys"]
+            return {tuple(item.get(key) for key in keys): item for item in items}
+    return None
+
+
+def _comparable(schema: Json, value: Any) -> Any:
+    """Return a value in a form that is equal to another's if CEL finds the two values equal."""
+    if isinstance(value, Maybe):
+        return Maybe(tuple(_comparable(schema, one) for one in value.held))
+    if isinstance(value, dict):
+        others = schema.get("additionalProperties")
+        known, others = schema.get("properties", {}), others if isinstance(others, dict) else {}
+        return {name: _comparable(known.get(name, others), one) for name, one in value.items()}
+    if isinstance(value, list):
+        of_item = partial(_comparable, schema.get("items", {}))
+        keyed = _by_key(schema, value)
+        if keyed is None:
+            return list(map(of_item, value))
+        return len(value), {key: of_item(item) for key, item in keyed.items()}
+    if isinstance(value, str):
+        return _TYPED_FORMATS.get(schema.get("format", ""), str)(value)
+    return isinstance(value, bool), value
+
+
+def _equal(schema: Json, first: Any, second: Any) -> bool:
+    return bool(_comparable(schema, first) == _comparable(schema, second))
+
+
+def _add(schema: Json, first: Any, second: Any) -> Any:
+    keyed = _by_key(schema, first + second)
+    return first + second if keyed is None else list(keyed.values())
+
+
+_BY_SCHEMA: Mapping[str, Callable[[Json, Any, Any], Any]] = {
+    "==": _equal,
+    "!=": lambda schema, first, second: not _equal(schema, first, second),
+    "+": _add,
+}
 
 
 def _ordered(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool]:
@@ -158,14 +203,11 @@ def _divide(first: Any, second: Any) -> Any:
 
 
 _OPERATORS: Mapping[str, Callable[[Any, Any], Any]] = {
-    "==": _equal,
-    "!=": lambda first, second: not _equal(first, second),
     "<": _ordered(lambda first, second: bool(first < second)),
     "<=": _ordered(lambda first, second: bool(first <= second)),
     ">": _ordered(lambda first, second: bool(first > second)),
     ">=": _ordered(lambda first, second: bool(first >= second)),
     "in": lambda first, second: first in second,
-    "+": lambda first, second: first + second,
     "-": lambda first, second: first - second,
     "*": lambda first, second: first * second,
     "/": _divide,
@@ -245,6 +287,8 @@ METHODS: Mapping[str, Callable[..., Any]] = {
 def _string(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
+    if isinstance(value, bytes):
+        return value.decode()
     if not isinstance(value, str | int | float):
         raise TypeError
     return str(value)

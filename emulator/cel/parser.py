@@ -199,7 +199,8 @@ class _CelParser:
             operator = self.text
             self.advance()
             right = self.binary(level + 1)
-            left = CompiledNode(combine(operator, left.eval, right.eval))
+            evaluate = combine(operator, left.eval, right.eval, left.schema or {})
+            left = CompiledNode(evaluate, left.schema if operator == "+" else None)
         return left
 
     def unary(self) -> CompiledNode:

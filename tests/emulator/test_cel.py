@@ -120,3 +120,40 @@ def test_an_unsupported_feature_found_during_evaluation_is_reported(text: str) -
     """The error says "not emulated", so that the object's author is not blamed for it."""
     with pytest.raises(EvaluationError, match="not emulated"):
         evaluate(text)
+
+
+WORDS = {"type": "array", "items": {"type": "string"}}
+SET = WORDS | {"x-kubernetes-list-type": "set"}
+KEYED = {
+    "type": "array",
+    "items": {"type": "object", "properties": {"name": {"type": "string"}, "tags": SET}},
+    "x-kubernetes-list-type": "map",
+    "x-kubernetes-list-map-keys": ["name"],
+}
+NESTED = {"type": "object", "additionalProperties": KEYED}
+TIMES = {"type": "array", "items": {"type": "string", "format": "date-time"}}
+BYTES = {"type": "string", "format": "byte"}
+A_XY, A_YX, A_Z = ({"name": "a", "tags": list(tags)} for tags in ("xy", "yx", "z"))
+B = {"name": "b"}
+
+
+@pytest.mark.parametrize(
+    ("schema", "new", "old", "text", "value"),
+    [
+        (WORDS, ["a", "b"], ["b", "a"], "self == oldSelf", False),
+        (WORDS, ["a", "b"], ["b", "c"], "self + oldSelf", ["a", "b", "b", "c"]),
+        (SET, ["a", "b"], ["b", "a"], "self == oldSelf", True),
+        (SET, ["a", "b"], ["b", "c"], "self != oldSelf", True),
+        (SET, ["a", "b"], ["b", "c"], "self + oldSelf", ["a", "b", "c"]),
+        (SET, ["a", "b"], ["c"], "self + oldSelf == ['c', 'b', 'a']", True),
+        (KEYED, [A_XY, B], [A_Z], "self + oldSelf", [A_Z, B]),
+        (NESTED, {"k": [A_XY, B]}, {"k": [B, A_YX]}, "self == oldSelf", True),
+        (NESTED, {"k": [A_XY, B]}, {"k": [B, A_Z]}, "self == oldSelf", False),
+        (TIMES, ["2026-01-01T01:00:00+01:00"], ["2026-01-01T00:00:00Z"], "self == oldSelf", True),
+        (BYTES, "w6Rh", "", "size(self)", 3),
+        (BYTES, "w6Rh", "", "string(self)", "äa"),
+    ],
+)
+def test_the_schema_decides_what_a_value_means(schema, new, old, text, value):
+    expression = compile_expression(text, {"self": schema, "oldSelf": schema})
+    assert expression.eval({"self": new, "oldSelf": old}) == value
