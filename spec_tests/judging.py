@@ -92,6 +92,11 @@ def go_on_without(step: str) -> None:
     _current.shortened = _current.shortened or WITHOUT_A_STEP + step + EmulatorOnly.SUFFIX
 
 
+def go_on_without_waiting(time: str) -> None:
+    """Record that the test leaves out a time that no run in real time could wait for."""
+    _current.shortened = _current.shortened or f"{WITHOUT_A_STEP}{time}, which needs skipped time"
+
+
 @contextmanager
 def judging(*rules: str) -> Iterator[None]:
     """Record a failure in the block against these rules only, and continue the test.

@@ -11,7 +11,7 @@ from emulator.hubs.wrong_answers import HubDelay, Status
 from spec_tests.conditions import failed, ready, retry_at, stalled
 from spec_tests.contract import ExpectedFile, ExpectedTree, large, one_file, pseudo_random
 from spec_tests.hops import expect_tokens_only_at_the_hub
-from spec_tests.judging import ADDITION, WITH_ADDITION, go_on_without, judging
+from spec_tests.judging import ADDITION, WITH_ADDITION, go_on_without_waiting, judging
 from spec_tests.node_steps import (
     DISK,
     ask,
@@ -69,7 +69,7 @@ def test_backoff_doubles_from_a_minute_to_an_hour(world: World) -> None:
     artifact = world.artifact()
     failures = 32
     if not math.isinf(world.backend.max_advance_seconds):
-        go_on_without("the 24 hours after the eighth failure")
+        go_on_without_waiting("the 24 hours after the eighth failure")
         failures = 8
     for number in range(1, failures + 1):
         minutes = min(2 ** (number - 1), 60)

@@ -11,7 +11,7 @@ from emulator.hubs.wrong_answers import Status
 from spec_tests.assertions import assert_between
 from spec_tests.conditions import stalled
 from spec_tests.hops import HOPS, Hop, private_model
-from spec_tests.judging import ADDITION, WITH_ADDITION, go_on_without, judging
+from spec_tests.judging import ADDITION, WITH_ADDITION, go_on_without_waiting, judging
 from spec_tests.node_steps import (
     MEGABYTE,
     ask,
@@ -104,7 +104,7 @@ def test_waiting_for_a_limit_is_no_failure(world: World) -> None:
     """
     minutes = 32
     if not math.isinf(world.backend.max_advance_seconds):
-        go_on_without("the time after the first eight minutes")
+        go_on_without_waiting("the time after the first eight minutes")
         minutes = 8
     size = minutes * 60 * 200
     wanted = [model(world, "first", size), model(world, "second", 10_001)]

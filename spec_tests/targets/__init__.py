@@ -41,7 +41,7 @@ class EmulatorOnly(Unsupported):
 
 
 WITHOUT_A_STEP: Final = "the test ran without "
-"""How the reason begins when a test ran to its end on a real cluster, but without one step.
+"""How the reason begins when a test ran to its end on a cluster or in real time, without one step.
 
 Its rules pass in part. Their level can still be met, because no run there could show more.
 """
