@@ -93,7 +93,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     model = "an artifact's NAME or NAMESPACE/NAME, or a sha256:… digest of at least 12 digits"
     add("model", type=non_empty, metavar="MODEL", help=model)
     add("-y", "--yes", action="store_true", help="do not ask if no source has the model")
-    add("--timeout", type=duration, default="5m", metavar="TIME", help="per node (default: 5m)")
+    add(
+        "--timeout",
+        dest="node_timeout",  # `timeout` would limit the whole command's repeats
+        type=duration,
+        default="5m",
+        metavar="TIME",
+        help="per node (default: 5m)",
+    )
     add_dry_run(parser, "show the copies and what holds them, and remove nothing")
     add_output_argument(parser)
     add_plugin_namespace(parser)
@@ -128,7 +135,7 @@ def run(args: argparse.Namespace) -> int:
         if not (args.yes or args.dry_run):
             _confirm(f"Remove it from {count(len(planned), 'node')}?")
     if not args.dry_run:
-        remove = partial(_remove, plugins, digest, args.timeout)
+        remove = partial(_remove, plugins, digest, args.node_timeout)
         copies = in_parallel(remove, copies, threads=_AT_ONCE)
     if args.output:
         items = [_to_wire(copy) for copy in copies]
