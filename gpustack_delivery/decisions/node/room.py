@@ -84,13 +84,19 @@ class Survey:
         """Return the partial downloads that give way to a digest; pinned ones only to a pinned."""
         return [one for one in self._rivals(digest) if one.until <= self.now]
 
+    def _takes(self, digest: str, room: Room) -> list[IdlePartial]:
+        """Return `yielding`, or none if the unused trees make the room when their grace ends."""
+        resting_bytes = sum(size_bytes for _, size_bytes in self.holders.resting)
+        can_wait = room.missing_bytes <= self.spare_bytes + resting_bytes
+        return [] if can_wait else self.yielding(digest)
+
     def sacrifices(self, digest: str, room: Room) -> Iterator[IdlePartial]:
         """Yield the partial downloads to remove for a download that fits only without them.
 
         Each is the smallest that is enough, or else the largest. Pinned ones come last.
         """
         short_bytes = room.missing_bytes - self.spare_bytes
-        left = self.yielding(digest)
+        left = self._takes(digest, room)
         while left and short_bytes > 0:
             choices = [one for one in left if not one.pinned] or left
             choices.sort(key=lambda one: one.size_bytes)
@@ -101,7 +107,7 @@ class Survey:
 
     def shortage(self, digest: str, room: Room) -> Shortage | None:
         """Return why a download does not fit, or None if it does once all that may go is gone."""
-        yielding_bytes = sum(one.size_bytes for one in self.yielding(digest))
+        yielding_bytes = sum(one.size_bytes for one in self._takes(digest, room))
         short_bytes = room.missing_bytes - self.spare_bytes - yielding_bytes
         if short_bytes <= 0 and room.inodes <= self.spare_inodes:
             return None

@@ -97,6 +97,19 @@ def test_no_more_is_removed_than_makes_room_and_nothing_in_vain(disk: Halves) ->
     assert len(disk.halves()) == 2
 
 
+def test_no_download_loses_its_files_if_an_unused_model_soon_makes_the_room(disk: Halves) -> None:
+    disk.leave_half("a")
+    disk.advance(600)
+    disk.add("old", 400)
+    disk.use_once("old")
+    disk.add("new", 350)
+    (until,) = re.findall(r"unused models, which are kept until (\S+),", disk.ask("new"))
+    while disk.node.clock.now() < (optional_time(until) or 0) + 10:
+        disk.advance(60)
+        disk.ask("new")
+    assert (disk.models(), disk.halves()) == ({"new"}, {"a"})
+
+
 @pytest.mark.parametrize("restart", [False, True])
 def test_a_download_whose_source_fails_gives_way_at_the_stated_time(
     disk: Halves, *, restart: bool
