@@ -10,7 +10,6 @@ manifest and the files from peers.
 
 import functools
 import logging
-import random
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass
@@ -33,6 +32,7 @@ from gpustack_delivery.errors import (
     ResolutionReason,
     SourceError,
 )
+from gpustack_delivery.net.repeats import LONGEST_ASKED_SECONDS, Patience, Setback, applying, repeat
 from gpustack_delivery.node.attempt_errors import (
     listing_error,
     with_overwrite_hint,
@@ -52,7 +52,8 @@ from gpustack_delivery.store.node_cache import NodeCache
 from gpustack_delivery.store.partials import Workspace, partial_bytes
 
 _NewSteps = Callable[[MountPermit, Attempt, Workspace], "AttemptSteps"]
-_LISTING_TRIES: Final = 6
+_FIRST_REPEATS: Final = 2
+"""One busy answer must not cost a Pod a minute of backoff, nor keep it long from the peers."""
 _IMPORT_POLL_SECONDS: Final = 5.0
 _IMPORTING: Final = "an import is writing this model; if it hangs, end that command"
 _ENDS_ATTEMPT: Final = frozenset({FailureReason.CANCELED, FailureReason.INSUFFICIENT_CAPACITY})
@@ -242,31 +243,42 @@ class AttemptSteps:
 
         Rules: NS-DL-05, NS-FR-03.
         """
-        for retries_left in reversed(range(_LISTING_TRIES)):
-            unavailable = self._no_peer_error()
-            if client is not None:
-                try:
-                    return self._list(client)
-                except AttemptError as error:
-                    if error.reason is not FailureReason.SOURCE_UNAVAILABLE:
-                        raise
-                    unavailable = error
-            if steering is not None:
-                manifest = steering.listing()
-                if manifest is not None:
-                    return manifest
-            if not (unavailable.pause_seconds and retries_left):
-                break
-            # Jitter, or all nodes would retry together and hit the limit again.
-            jitter = random.uniform(1.0, 1.2)  # noqa: S311 - spreads load, keeps no secret
-            self._wait_out(str(unavailable), unavailable.pause_seconds * jitter)
-        raise unavailable
+        patience = Patience(self.clock, on_pause=self._report_pause)
+        cancellation = self.attempt.cancellation
+        with cancellation.attached(patience.end), applying(patience):
+            try:
+                return repeat(lambda: self._any_listing(client, steering), self._asked_pause)
+            except AttemptError as error:
+                if cancellation.requested:  # perhaps during a pause
+                    raise AttemptError(FailureReason.CANCELED) from error
+                raise
 
-    def _wait_out(self, failure: str, seconds: float) -> None:
+    def _any_listing(self, client: SourceClient | None, steering: Steering | None) -> Manifest:
+        unavailable = self._no_peer_error()
+        if client is not None:
+            try:
+                return self._list(client)
+            except AttemptError as error:
+                if error.reason is not FailureReason.SOURCE_UNAVAILABLE:
+                    raise
+                unavailable = error
+        manifest = steering.listing() if steering else None
+        if manifest is None:
+            raise unavailable
+        return manifest
+
+    @staticmethod
+    def _asked_pause(outcome: object) -> Setback | None:
+        match outcome:
+            case AttemptError(reason=FailureReason.SOURCE_UNAVAILABLE) if outcome.pause_seconds:
+                asked = min(outcome.pause_seconds, LONGEST_ASKED_SECONDS)  # a peer may have come
+                return Setback(str(outcome), asked_seconds=asked)
+        return None
+
+    def _report_pause(self, failure: str, seconds: float) -> None:
         why = pause_message(failure, self.clock.now() + seconds)
         _log.warning("%s: digest=%s", why, self.attempt.digest)
         self.attempt.delayed(why, self.clock.monotonic() + seconds)
-        self.attempt.cancellation.pause(self.clock, seconds)
 
     def _no_peer_error(self) -> AttemptError:
         message = f"no node holds {self.attempt.digest}"
@@ -288,8 +300,9 @@ class AttemptSteps:
         repository = self.permit.source.repository
         commit = self.permit.resolved.revision
         cancellation = self.attempt.cancellation
+        patience = Patience(self.clock, _FIRST_REPEATS)
         with (
-            SourceTimeouts(self.clock).source_call() as open_request,
+            SourceTimeouts(self.clock).source_call(patience) as open_request,
             cancellation.attached(open_request.abort),
         ):
             try:

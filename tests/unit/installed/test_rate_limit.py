@@ -12,6 +12,7 @@ import pytest
 from emulator.clock import ManualClock
 from emulator.contracts import Json
 from emulator.http_server import Request, Response
+from emulator.hubs import Status
 from emulator.hubs.gate import Gate
 from emulator.hubs.replies import HubReply, text_reply
 from emulator.hubs.wrong_answers import UnconditionalFault
@@ -108,6 +109,19 @@ def remove_proofs(one: Installation) -> None:
         access["connection"] = access["connection"].removesuffix(" proof=weights")
         client.update_status(body)
     client.patch(*WEBHOOKS, "gpustack-delivery", {"webhooks": configuration["webhooks"]})
+
+
+def test_one_busy_answer_to_a_nodes_listing_costs_no_backoff() -> None:
+    with installed() as one:
+        one.embedded.start_plugin(one.cluster.add_node("node-a"))
+        one.hub.add_repository("acme/m0", files_of(0))
+        one.artifact("m0", "team-a", "acme/m0")
+        one.resolved("m0", "team-a")
+        busy = one.hub.faults.add(Status(503), at="tree", times=1)
+        assert one.mounted("pod", "m0", "team-a") == files_of(0)
+        assert busy.hits == 1
+        events = one.cluster.client.list("v1", "Event", namespace="team-a")
+        assert "SourceUnavailable" not in str(events)
 
 
 @pytest.mark.slow
