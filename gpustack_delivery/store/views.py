@@ -35,6 +35,7 @@ from gpustack_delivery.host.keyed_locks import KeyedLocks
 from gpustack_delivery.host.paths import exists, glob
 from gpustack_delivery.store.checks.comparing import compare_folder, restore_permissions
 from gpustack_delivery.store.checks.judging import Judgement, State, judge
+from gpustack_delivery.store.file_times import copy_time, is_from_content
 from gpustack_delivery.store.files import (
     FILE_MODE,
     FOLDER_MODE,
@@ -129,16 +130,20 @@ class HubCacheView:
             if (refs / name).read_bytes() != commit.encode():
                 return Judgement.of_damage("a ref has changed")
         built_ns = (refs / "main").lstat().st_mtime_ns  # the refs are written last
-        newer = []
+        changed = []
 
         def seen(entry: ManifestEntry, info: os.stat_result) -> None:
-            if info.st_mtime_ns > built_ns:
-                newer.append(entry.path)
+            if is_from_content(info):
+                differs = info.st_mtime_ns != (self.tree / entry.path).lstat().st_mtime_ns
+            else:
+                differs = info.st_mtime_ns > built_ns
+            if differs:
+                changed.append(entry.path)
 
         judgement = compare_folder(snapshot, self.manifest, seen)
-        # A newer file is acceptable if it is a hard link to the tree's file, because the check of
+        # A changed file is acceptable if it is a hard link to the tree's file, because the check of
         # the tree has covered it.
-        shared = all((snapshot / name).samefile(self.tree / name) for name in newer)
+        shared = all((snapshot / name).samefile(self.tree / name) for name in changed)
         if judgement.intact and not shared:
             return Judgement.of_damage("a file has been modified")
         return judgement
@@ -174,6 +179,7 @@ class HubCacheView:
             if not share(self.tree / entry.path, snapshot / entry.path, link=link):
                 unshared.append(entry)
             elif (snapshot / entry.path).stat().st_nlink == 1:
+                copy_time(self.tree / entry.path, snapshot / entry.path)
                 # After a power cut, the check would notice a missing file, but not a reflink that
                 # has lost its content.
                 workers.disk.sync_file(snapshot / entry.path)
@@ -185,6 +191,7 @@ class HubCacheView:
                 copies = self._copy(unshared, top / "copies", workers)
             for entry in unshared:
                 (copies / "tree" / entry.path).rename(snapshot / entry.path)
+                copy_time(self.tree / entry.path, snapshot / entry.path)
             delete_tree(copies)
         for name, commit in self.references.items():
             reference = self._repository(top) / "refs" / name
@@ -199,7 +206,7 @@ class HubCacheView:
                     with (self.tree / entry.path).open("rb", buffering=0) as file:
                         if not ingest.copy(entry, file.readinto):
                             raise DamagedCopyError(f"{entry.path!r}: its copy has another digest")
-                return ingest.seal(published_at=0).directory
+                return ingest.seal(published_at=0, real_times=True).directory
         except AttemptError as error:
             message = f"the files cannot be copied for this layout: {error}"
             raise HostError(message, detail=error.detail) from error

@@ -124,7 +124,8 @@ def _fill(
             with Ingest(work, Manifest.of(missing), workers) as ingest:
                 _check_space(work, ingest, workers)
                 filler.fill(ingest)
-                sealed = ingest.seal(published_at=workers.clock.now())
+                # Tools that upload only newer files, or that purge old ones, need the real times.
+                sealed = ingest.seal(published_at=workers.clock.now(), real_times=True)
         make_way(missing)
         if missing:
             _move_files(sealed.directory / "tree", missing, folder, filler, file_mode)

@@ -8,6 +8,7 @@ import os
 from typing import Final
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
+from gpustack_delivery.store.file_times import is_from_content
 from gpustack_delivery.store.markers import Marker
 from gpustack_delivery.store.upgrades.markers import WRITER
 
@@ -29,4 +30,6 @@ def must_hash(marker: Marker, entry: ManifestEntry, info: os.stat_result) -> boo
     """Return whether a file must be hashed, because its marker is too old to vouch for it."""
     if is_due(marker) and entry.size_bytes <= AT_RISK_BYTES:
         return True
-    return not knows_times(marker) and info.st_mtime_ns > marker.sealed_ns
+    if knows_times(marker):
+        return False
+    return info.st_mtime_ns > marker.sealed_ns or is_from_content(info)  # from a later tree

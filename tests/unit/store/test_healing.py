@@ -23,7 +23,8 @@ DAMAGED = "gpustack_model_manager_damaged_trees_total"
 
 
 def touch(path, seconds):
-    os.utime(path, (path.stat().st_mtime + seconds,) * 2)
+    """Give a file a time so many seconds after its last real change."""
+    os.utime(path, (path.stat().st_ctime + seconds,) * 2)
 
 
 def rewrite(path):
@@ -173,6 +174,8 @@ def test_a_clock_that_was_set_back_hides_no_change(node):
 
 def test_content_with_an_earlier_time_is_noticed_in_a_tree_of_an_earlier_release(node, monkeypatch):
     digest = published(node)
+    for name in FILES:
+        touch(node.tree(digest) / name, -1)  # such a release left the time of the download
     with monkeypatch.context() as patch:
         patch.delattr(comparing, "_read")
         restart_with_marker(node, digest, timesChecksum=0)
