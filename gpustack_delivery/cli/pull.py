@@ -50,6 +50,7 @@ from gpustack_delivery.file_kinds import ARCHIVE_ENDINGS
 from gpustack_delivery.host.linux import KernelDisk, SystemClock
 from gpustack_delivery.host.memory import memory_limit_bytes
 from gpustack_delivery.host.paths import is_dir, is_file, lexists
+from gpustack_delivery.host.platforms import drop_from_page_cache
 from gpustack_delivery.net.repeats import briefly
 from gpustack_delivery.node.source_connections import SourceConnector
 from gpustack_delivery.ports import Clock
@@ -117,6 +118,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="RATE",
         help="bytes per second, such as 20Mi (default: no limit)",
     )
+    add("--direct-writes", action="store_true", help="keep the model out of Linux's page cache")
     add_source_arguments(parser)
     add("-q", "--quiet", action="store_true", help="print the digest alone")
     add_output_argument(parser)
@@ -134,7 +136,7 @@ def run(args: argparse.Namespace) -> int:
     source = _RequestedSource(args)
     commit, manifest = _choose_files(source, folder, request, args)
     clock = SystemClock()
-    workers = Workers(KernelDisk(), clock)
+    workers = Workers(KernelDisk(direct_writes=args.direct_writes), clock)
     conflict = None
     try:
         with nullcontext() if args.quiet or args.output else open_display(clock) as display:
@@ -301,7 +303,13 @@ def _reused_manifest(reused: Path, digest: str, args: argparse.Namespace) -> Man
 
 def _hash_folder(folder: Path, args: argparse.Namespace) -> Manifest:
     with progress_bar("hashing") as show_progress:
-        entries = read_folder(folder, patterns_of(args), hub_kind(args), on_progress=show_progress)
+        entries = []
+        for entry in read_folder(
+            folder, patterns_of(args), hub_kind(args), on_progress=show_progress
+        ):
+            entries.append(entry)
+            if args.direct_writes:
+                drop_from_page_cache(folder / entry.path)
         return Manifest.of(entries)
 
 
@@ -370,6 +378,8 @@ class _Download:
                         show_at = now + _SHOW_SECONDS
                         self.show(Stage.WAITING, text, ingest.held_bytes(), total_bytes)
                     copy_if_matching(folder / entry.path, entry, ingest, self._hashing)
+                    if self._args.direct_writes:
+                        drop_from_page_cache(folder / entry.path)
         if not self._args.reuse:
             return
         names = name_some(entry.path for entry in ingest.missing())

@@ -19,7 +19,7 @@ from typing import Final
 
 from gpustack_delivery.errors import HostError
 from gpustack_delivery.host import kernel
-from gpustack_delivery.host.platforms import UNSUPPORTED
+from gpustack_delivery.host.platforms import UNSUPPORTED, drop_from_page_cache
 from gpustack_delivery.ports import FilesystemUsage, Mount
 
 _ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
@@ -48,7 +48,7 @@ class KernelDisk:
     """Usage, device numbers and fsync of real filesystems.
 
     Args:
-        direct_writes: whether large files bypass the page cache.
+        direct_writes: whether large files bypass the page cache, and others leave it once synced.
     """
 
     direct_writes = False
@@ -81,6 +81,8 @@ class KernelDisk:
     def sync_file(self, path: Path) -> None:
         """Make a regular file's bytes, size and mode durable."""
         _sync(path, os.O_RDONLY | os.O_NOFOLLOW)
+        if self.direct_writes:
+            drop_from_page_cache(path)
 
     def sync_directory(self, path: Path) -> None:
         """Make a folder's entries durable."""

@@ -10,6 +10,7 @@ import os
 import sys
 from contextlib import suppress
 from importlib.util import find_spec
+from pathlib import Path
 from typing import Final
 
 from gpustack_delivery.errors import ConfigurationError
@@ -38,6 +39,17 @@ def usable_cpus() -> int:
     if hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
+
+
+def drop_from_page_cache(path: Path) -> None:
+    """Ask the kernel to free a file's cached pages. Those that are unsynced or mapped stay."""
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError):
+            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
+            try:
+                os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+            finally:
+                os.close(descriptor)
 
 
 def prefer_huge_pages(memory: mmap.mmap) -> None:

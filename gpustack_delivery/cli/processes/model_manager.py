@@ -49,7 +49,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="HTTPS port for metrics, probes and download progress (default: %(default)s)",
     )
     add("--kubeconfig", default="", metavar="FILE", help="default: the Pod's service account")
-    add("--direct-writes", action="store_true", help="write large files with O_DIRECT")
+    add("--direct-writes", action="store_true", help="keep downloads out of the page cache")
     add(
         "--download-buffer-mib",
         type=int,

@@ -8,7 +8,7 @@ Buffered writes start writeback at once, so dirty pages do not accumulate, and t
 the weights in the page cache. Direct writes (`O_DIRECT`) evict nothing from the page cache, but the
 first Pod then reads from disk. They need whole, aligned pages, so the tail of a file and an
 unaligned piece after a resume are always buffered. So is everything on a filesystem that rejects
-`O_DIRECT`.
+`O_DIRECT`. The disk's `sync_file` then drops those pages.
 """
 
 import errno

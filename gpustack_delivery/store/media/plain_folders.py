@@ -215,7 +215,9 @@ class _PresentFiles:
     def __init__(self, folder: Path, manifest: Manifest, workers: Workers) -> None:
         self.folder = folder
         self.manifest = manifest
-        self._hashing = workers.hashing
+        self._compare = partial(
+            compare, hashing=workers.hashing, uncached=workers.disk.direct_writes
+        )
         self._right: dict[tuple[object, ...], bool] = {}
 
     def missing(self) -> list[ManifestEntry]:
@@ -229,7 +231,7 @@ class _PresentFiles:
             info = path.lstat()
             version = entry, info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
             if version not in self._right:
-                self._right[version] = compare(path, entry, self._hashing).intact
+                self._right[version] = self._compare(path, entry).intact
             return self._right[version]
         return False
 
@@ -424,7 +426,8 @@ def _copy(source: Path, destination: Path, entry: ManifestEntry, filler: Filler)
         temporary.unlink(missing_ok=True)  # it may be a hard link to the previously copied file
         shutil.copyfile(source, temporary)
         filler.workers.disk.sync_file(temporary)
-        judgement = compare(temporary, entry, filler.workers.hashing)
+        uncached = filler.workers.disk.direct_writes
+        judgement = compare(temporary, entry, filler.workers.hashing, uncached=uncached)
         if not judgement.intact:
             raise HostError(
                 f"the copy of {entry.path!r} in {destination.parent} is wrong: {judgement.reason}"
