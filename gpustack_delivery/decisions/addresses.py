@@ -22,6 +22,9 @@ PUBLIC_HUBS: Final = {
 }
 # What surrounds an address that is copied from a text.
 PUNCTUATION: Final = " \t\r\n/,;.'\"`<>()[]\u2018\u2019\u201c\u201d"
+# After a repository's name, these are followed by a revision and then by a path.
+FILE_PAGES: Final = {"blob", "resolve", "raw", "view", "edit", "blame"}
+REVISION_PAGES: Final = {*FILE_PAGES, "tree", "commit", "commits"}
 _OTHER_KINDS: Final = {
     "datasets": "a dataset",
     "spaces": "a Space",
@@ -40,8 +43,10 @@ _OTHER_KIND: Final = re.compile(
 _MANUAL: Final = "docs/own-weights.md"
 _COPY_FILES: Final = f"copy the files to a bucket or a registry; see {_MANUAL}"
 _COPY: Final = f"which is not supported: {_COPY_FILES}"
-_GATEWAY: Final = f"serve it as a bucket; see {_MANUAL}#from-nfs-or-a-claim"
-_AS_CLAIM: Final = f"use the source persistentVolumeClaim, or to cache it on nodes, {_GATEWAY}"
+_AS_CLAIM: Final = (
+    "use the source persistentVolumeClaim, or to cache it on nodes, serve it as a bucket; "
+    f"see {_MANUAL}#from-nfs-or-a-claim"
+)
 _OWN_URLS: Final = {
     "s3": r"s3[an]?://|https://(?:[^/]+\.)?s3[.-][^/]*amazonaws\.com",
     "oci": r"(?:oci|oras|docker)://",
@@ -75,11 +80,14 @@ _OTHER_PLACES: Final = {
     r"kaggle://|https://(?:www\.)?kaggle\.com/": f"names Kaggle, {_COPY}",
     r"https://(?:www\.)?civitai\.com/": f"names Civitai, {_COPY}",
     r"(?:https://|git@)?git(?:hub|lab)\.com[/:]": f"names a Git host that is no model hub, {_COPY}",
-    # Model hubs are excluded: their file URLs have more segments, and a repository's name may end
-    # like a file name.
-    r"https?://(?!(?:www\.)?(?:huggingface|hf|modelscope)\b)[^/]+(?:/[^/]+){1,2}"
-    r"\.(?:gguf|safetensors|onnx|bin|pth?|ckpt|zip|tar|t?gz)$": (
-        f"names a file on a web server, which is not supported: {_GATEWAY}"
+    # At a model hub, a repository's name may end like a file's. A mirror is known by the revision's
+    # page in its file URLs, or by an ending that repositories have. That can miss one, so the
+    # advice covers both.
+    r"https?://(?!(?:www\.)?(?:huggingface|hf|modelscope)\b)[^/?#]+"
+    rf"(?:/(?!(?:{'|'.join(sorted(REVISION_PAGES))})/)[^/?#:@]*)+"
+    r"\.(?!(?:git|en|cpp)\b)(?:[a-z]{2,}\d?|h5|7z)(?:[?#]|$)": (
+        "names a file on a web server, which is not supported: write a hub's repository as "
+        f"OWNER/NAME, or {_COPY_FILES}"
     ),
 }
 _OTHER_SCHEME: Final = re.compile(

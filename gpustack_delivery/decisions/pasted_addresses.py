@@ -15,7 +15,13 @@ from urllib.parse import parse_qsl, unquote
 
 from gpustack_delivery.api_types.patterns import pattern_for
 from gpustack_delivery.api_types.sources import SourceKind
-from gpustack_delivery.decisions.addresses import PUBLIC_HUBS, PUNCTUATION, is_repository
+from gpustack_delivery.decisions.addresses import (
+    FILE_PAGES,
+    PUBLIC_HUBS,
+    PUNCTUATION,
+    REVISION_PAGES,
+    is_repository,
+)
 from gpustack_delivery.decisions.messages import quoted
 
 _MAX_LENGTH: Final = 2048
@@ -40,9 +46,6 @@ _SITE: Final = re.compile(
 _CACHE: Final = re.compile(
     r"(?:.*/)?models--(?P<name>[^/]+)(?:/(?:snapshots|refs)/(?P<rest>.*)|/.*)?"
 )
-# After a repository's name, these are followed by a revision and then by a path.
-_FILE_PAGES: Final = {"blob", "resolve", "raw", "view", "edit", "blame"}
-_REVISION_PAGES: Final = {*_FILE_PAGES, "tree", "commit", "commits"}
 _OTHER_PAGES: Final = {"summary", "files", "feedback", "discussions", "settings", "repo"}
 _NON_MODELS: Final = {"datasets", "spaces", "collections", "papers", "docs", "blog", "buckets"}
 _REVISION_AND_PATH: Final = re.compile(r"((?:refs/(?:pr|convert|heads|tags)/)?[^/]*)/?(.*)", re.S)
@@ -171,7 +174,7 @@ def _read_url(address: PastedAddress, text: str) -> None:
         _set_revision(address, "/".join([revision, *rest]))
     elif at:
         _read_revision_and_path(address, "/".join([revision, *rest]))
-    elif page in _REVISION_PAGES or page == "revision":
+    elif page in REVISION_PAGES or page == "revision":
         _read_revision_and_path(address, after, page)
     elif site and site["scheme"]:  # no web page, so the rest is a path in the repository
         _select_path(address, "/".join(rest))
@@ -190,7 +193,7 @@ def _name_length(parts: list[str]) -> int:
     """Return how many segments of a path name the repository: 1 for NAME, or 2 for OWNER/NAME."""
     if re.search("[@:]", parts[0]):
         return 1
-    if len(parts) > 1 and parts[1] in _FILE_PAGES | {"tree", "commit"}:
+    if len(parts) > 1 and parts[1] in FILE_PAGES | {"tree", "commit"}:
         return 1
     return 2
 
@@ -254,7 +257,7 @@ def _select_path(address: PastedAddress, path: str, page: str = "") -> None:
     """
     if not path:
         return
-    if page in _FILE_PAGES or (page != "tree" and _FILE_NAME.fullmatch(path)):
+    if page in FILE_PAGES or (page != "tree" and _FILE_NAME.fullmatch(path)):
         _select(address, "file", pattern_for(path))
     else:
         _select(address, "folder", f"{pattern_for(path)}/")

@@ -21,6 +21,12 @@ HEX = "a" * 64
         ("https://www.modelscope.cn/models/demo/model/summary", "demo/model", ""),
         ("https://mirror.example:8443/demo/model/", "demo/model", ""),
         ("https://mirror.example/hf/demo/model", "", ""),
+        ("https://mirror.example/demo/model/resolve/v1/a.json", "demo/model", "v1"),
+        ("https://mirror.example/gpt2/resolve/v1/a.bin", "gpt2", "v1"),
+        ("https://mirror.example/demo/model.git", "demo/model", ""),
+        ("https://mirror.example/demo/whisper.en", "demo/whisper.en", ""),
+        ("https://mirror.example/demo/model-v1.5.w4a16", "demo/model-v1.5.w4a16", ""),
+        ("https://huggingface.co/demo/model.gguf", "demo/model.gguf", ""),
         ("huggingface.co/demo/model", "demo/model", ""),
         ("hf.co/gpt2", "gpt2", ""),
         ("hf://demo/model@v1", "demo/model", "v1"),
@@ -94,6 +100,9 @@ def test_a_pasted_url_is_denied_with_the_corrected_name(
         ("models:/demo/3", "MLflow"),
         ("hdfs://cluster/demo", "storage by hdfs://"),
         ("https://files.example/model.gguf", "a file on a web server"),
+        ("https://files.example/encodings/o200k_base.tiktoken", "a file on a web server"),
+        ("https://files.example/a/b/c/model.h5", "a file on a web server"),
+        ("http://files.example:8080/vocab.json?download=a/blob/b#top", "a file on a web server"),
     ],
 )
 def test_a_denial_says_what_a_non_model_address_refers_to(pasted: str, named: str) -> None:
