@@ -22,6 +22,8 @@ PAUSE: Final = "localhost/pause:1"
 """containerd's sandbox image."""
 _KEPT: Final = 4
 """How many of our image archives are kept; other clusters may not have loaded theirs yet."""
+_DEBIAN: Final = "trixie"
+"""The Dockerfile's Debian. What is built on it is cached under this name, so a change rebuilds."""
 _HELPER: Final = "localhost/helper:1"
 _HELPER_SCRIPT: Final = """\
 #!/bin/sh
@@ -83,7 +85,7 @@ def build(config: Config, checkout: Path) -> list[Image]:
         newest = sorted(folder.glob("product-*.tar"), key=lambda one: -one.stat().st_mtime)
         for old in newest[_KEPT:]:
             old.unlink(missing_ok=True)
-    helper = folder / f"helper-{python}.tar"
+    helper = folder / f"helper-{python}-{_DEBIAN}.tar"
     if not helper.exists():
         context = config.downloads / "helper"
         context.mkdir(exist_ok=True)
@@ -120,14 +122,14 @@ def _python_of(checkout: Path) -> str:
 
 
 def _make_base(config: Config, python: str) -> str:
-    base = f"localhost/debian-python:{python}"
+    base = f"localhost/debian-python:{python}-{_DEBIAN}"
     if _has_image(config, base):
         return base
     folder = config.downloads / "debian"
     config.run("rm", "-rf", folder)
     # A private mount namespace keeps debootstrap's mounts from leaking.
     make = ("unshare", "--mount", "debootstrap", "--variant=minbase", "--include=ca-certificates")
-    config.run(*make, "bookworm", folder, what="installing Debian, once")
+    config.run(*make, _DEBIAN, folder, what="installing Debian, once")
     config.run("sh", "-c", f"rm -rf '{folder}'/var/cache/apt/* '{folder}'/var/lib/apt/lists/*")
     programs.install_python(folder, python)
     file = config.downloads / "debian.Dockerfile"
