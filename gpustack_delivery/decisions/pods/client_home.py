@@ -1,9 +1,10 @@
 """Finds containers that mount a model over the home folder of the Hugging Face client.
 
 The client looks for models in `hub` below its home, finds none there, and cannot download into the
-read-only volume. A Pod's spec does not show its image's variables or what its program loads, so the
-spec only raises a suspicion. The webhooks label such a Pod, which spares the worker a watch of all
-Pods, and the Pod gets an Event once the container has failed.
+read-only volume. Nor can vLLM write its lock into a `--download-dir` there. A Pod's spec does not
+show its image's variables or what its program loads, so the spec only raises a suspicion. The
+webhooks label such a Pod, which spares the worker a watch of all Pods, and the Pod gets an Event
+once the container has failed.
 """
 
 import posixpath
@@ -18,7 +19,7 @@ from gpustack_delivery.api_types.resources import DRIVER_NAME
 AT_HOME_LABEL: Final = "worker.gpustack.ai/mounted-at-hf-home"
 # The API server may cut a warning after 256 characters.
 _ADVICE: Final = (
-    "Hugging Face's client finds no model mounted at its home, and cannot write there: mount "
+    "Hugging Face's client cannot write to a model at its home or --download-dir: mount "
     "model-artifact-hf.NAME (layout: HuggingFaceCache) at /models, and set HF_HUB_CACHE=/models "
     "and HF_HUB_OFFLINE=1 (docs/stacks.md#vllm)"
 )
@@ -26,6 +27,7 @@ _HOME_BELOW: Final = {"HF_HOME": "", "XDG_CACHE_HOME": "huggingface", "HOME": ".
 """The client's home, relative to the first of these variables that is set."""
 _THROUGH_VARIABLE: Final = r"(?:~|\bHOME[)}]?)/\.cache|\b(?:HF|XDG_CACHE)_HOME"
 """How a command can refer to the client's home without spelling out its path."""
+_DOWNLOAD_DIR: Final = re.compile(r"--download[-_]dir[\s=\\'\"]+([^\s'\";]+)")
 _ERROR_CODES: Final = range(1, 129)
 """128 is a failed start, as when a second mount needs a folder inside the read-only model.
 
@@ -83,7 +85,9 @@ def suspects(spec: Mapping[str, Any], replaced: Collection[int] = ()) -> Iterato
 
 
 def _hides_home(container: Mapping[str, Any], path: str) -> bool:
-    """Say whether a path is the Hugging Face client's home in a container, or a folder above it."""
+    """Say whether a path is at or above a container's `--download-dir`, or its client's home."""
+    if any(f"{one}/".startswith(f"{path}/") for one in _DOWNLOAD_DIR.findall(_command(container))):
+        return True
     variables = _variables(container)
     for name, below in _HOME_BELOW.items():
         if name in variables:
@@ -97,14 +101,18 @@ def _is_named(container: Mapping[str, Any], path: str) -> bool:
     """Say whether a container's command, variables or working folder mention a mount's path.
 
     The program may then find the model there. A mention of the Hugging Face client's folder `hub`
-    below the path does not count, because no model is in it.
+    below the path does not count, because no model is in it. Neither does `--download-dir`.
     """
-    words = [*(container.get("command") or ()), *(container.get("args") or ())]
+    words = [_DOWNLOAD_DIR.sub("", _command(container))]
     words += [value for name, value in _variables(container).items() if name not in _HOME_BELOW]
     words.append(container.get("workingDir") or "")
     whole_path = rf"(?<![\w.]){re.escape(path)}(?![\w.-])"
     mention = rf"(?:{whole_path}|{_THROUGH_VARIABLE})(?![)}}]?(?:/huggingface)?/hub\b)"
     return any(re.search(mention, word) for word in words)
+
+
+def _command(container: Mapping[str, Any]) -> str:
+    return " ".join([*(container.get("command") or ()), *(container.get("args") or ())])
 
 
 def _variables(container: Mapping[str, Any]) -> dict[str, str]:

@@ -35,6 +35,9 @@ def spec(path: str = HOME, kind: str = "containers", **fields: Any) -> Json:
         spec(HUGGINGFACE_HUB_CACHE="/elsewhere"),
         spec(envFrom=[{"configMapRef": {"name": "variables"}}]),
         spec(mounts=[{"name": "scratch", "mountPath": f"{HOME}/hub"}]),
+        spec(args=[f"--download-dir={HOME}"]),
+        spec("/models", args=["acme/tiny", "--download-dir", "/models"]),
+        spec("/models", command=["sh", "-c", "vllm serve tiny --download_dir \\\n'/models/a'"]),
     ],
 )
 def test_a_model_at_the_clients_home_gets_advice_that_fits_a_warning(pod: Json) -> None:
@@ -58,7 +61,9 @@ def test_a_model_at_the_clients_home_gets_advice_that_fits_a_warning(pod: Json) 
         spec(args=[f"{HOME}/tiny.gguf"]),
         spec(workingDir=HOME, args=["."]),
         spec(mounts=[{"name": "model", "mountPath": "/models"}], HF_HUB_CACHE="/models"),
-        spec(args=[f"--download-dir={HOME}"]),
+        spec("/models", args=["--download-dir", "/models"], HF_HUB_CACHE="/models"),
+        spec("/models", args=["/models", "--download-dir=/models"]),
+        spec("/models", args=["acme/tiny", "--download-dir", "/models-new"]),
         spec("/data", HF_HOME="/data", args=["$(HF_HOME)"]),
         spec("/data", HF_HOME="/data", MODEL_ID="/data"),
         spec() | {"volumes": [{"name": "model", "csi": {"driver": "other.example"}}]},
