@@ -84,7 +84,7 @@ _OTHER_PLACES: Final = {
     # page in its file URLs, or by an ending that repositories have. That can miss one, so the
     # advice covers both.
     r"https?://(?!(?:www\.)?(?:huggingface|hf|modelscope)\b)[^/?#]+"
-    rf"(?:/(?!(?:{'|'.join(sorted(REVISION_PAGES))})/)[^/?#:@]*)+"
+    rf"(?:/(?!(?:{'|'.join(sorted(REVISION_PAGES))})/[^/?#]+/)[^/?#:@]*)+"
     r"\.(?!(?:git|en|cpp)\b)(?:[a-z]{2,}\d?|h5|7z)(?:[?#]|$)": (
         "names a file on a web server, which is not supported: write a hub's repository as "
         f"OWNER/NAME, or {_COPY_FILES}"

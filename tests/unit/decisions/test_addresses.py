@@ -101,6 +101,7 @@ def test_a_pasted_url_is_denied_with_the_corrected_name(
         ("hdfs://cluster/demo", "storage by hdfs://"),
         ("https://files.example/model.gguf", "a file on a web server"),
         ("https://files.example/encodings/o200k_base.tiktoken", "a file on a web server"),
+        ("https://files.example/raw/model.gguf", "a file on a web server"),
         ("https://files.example/a/b/c/model.h5", "a file on a web server"),
         ("http://files.example:8080/vocab.json?download=a/blob/b#top", "a file on a web server"),
     ],
