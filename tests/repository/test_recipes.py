@@ -30,7 +30,7 @@ def examples(name: str, word: str = "") -> list[Any]:
 
 def test_vllm_finds_its_model_by_name() -> None:
     """The vLLM example mounts a Hugging Face cache layout at HF_HUB_CACHE, and runs offline."""
-    (spec,) = examples("stacks", "HF_HUB_CACHE")
+    (spec,) = examples("stacks", "[vllm, serve")
     (engine,) = spec["containers"]
     (volume,) = spec["volumes"]
     wanted = claimed(volume)
@@ -41,6 +41,22 @@ def test_vllm_finds_its_model_by_name() -> None:
         "HF_HUB_OFFLINE": "1",
     }
     assert list(suspects(spec, replaced=[0])) == []
+
+
+def test_dynamos_frontend_gets_no_weights() -> None:
+    """Both Pods have a cache layout at HF_HUB_CACHE, the frontend that of the smaller artifact."""
+    (graph,) = examples("stacks", "name: Frontend")
+    (artifact,) = examples("stacks", "allowPatterns")
+    variables = {one["name"]: one["value"] for one in graph["spec"]["env"]}
+    mounted = {}
+    for component in graph["spec"]["components"]:
+        pod = component["podTemplate"]["spec"]
+        assert pod["containers"][0]["volumeMounts"][0]["mountPath"] == variables["HF_HUB_CACHE"]
+        wanted = claimed(pod["volumes"][0])
+        assert wanted is not None
+        assert wanted.layout == HUB_CACHE
+        mounted[component["name"]] = wanted.artifact
+    assert mounted == {"Frontend": artifact["metadata"]["name"], "Worker": "qwen"}
 
 
 def test_the_scheduler_of_a_released_kserve_gets_no_weights() -> None:
