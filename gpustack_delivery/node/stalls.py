@@ -50,9 +50,9 @@ class Stalls:
         limit = self._clock.monotonic() - STALL_SECONDS
         return frozenset(digest for digest, (_, since) in self._best.items() if since <= limit)
 
-    def pods(self) -> set[str]:
-        """Return the UIDs of the Pods that wait for a stalled model."""
-        stalled = self.digests()
+    def pods(self, only: Callable[[str], bool] = lambda _digest: True) -> set[str]:
+        """Return the UIDs of the Pods that wait for a stalled model whose digest passes `only`."""
+        stalled = set(filter(only, self.digests()))
         return {one.pod_uid for one in self._waiting() if one.manifest_digest in stalled}
 
 
