@@ -70,6 +70,7 @@ _OWNERS: Final = (
     Resource("batch", "v1", "jobs", "Job"),
 )
 _PROGRESS_SECONDS: Final = 15.0
+_POLLS_PER_NODE_LIST: Final = 5
 
 
 def kind_named(word: str) -> Resource | None:
@@ -121,6 +122,7 @@ class Poller:
         self._judge_prefetch = judge_prefetch
         self._existed: set[NamedObject] = set()
         self._last: list[Observation] = []
+        self._polls = 0
         self._others = OtherVolumes(kube)
         self._final_failure = cache(self._read_final_failure)
         # Many Pods name one artifact; it is read once a poll.
@@ -134,6 +136,9 @@ class Poller:
         Raises:
             KubeError: the first poll failed, or a request is refused.
         """
+        self._polls += 1
+        if not self._polls % _POLLS_PER_NODE_LIST:
+            self._final_failure.cache_clear()
         self._artifact.cache_clear()
         self._progress.cache_clear()
         self._warnings.cache_clear()
@@ -182,7 +187,8 @@ class Poller:
     def _read_final_failure(self, digest: str | None, _failed: int) -> str | None:
         """Return why no node can get a model: all that tried cannot, and none has a larger disk.
 
-        Nodes are listed once for each count.
+        The list of nodes is large, so it is read only for a new count and every few polls: a node's
+        failure can become final while the count stays.
         """
         with suppress(ForbiddenError):
             stores = list(map(NodeModelStore.from_wire, list_all(self._kube, NODE_MODEL_STORES)))

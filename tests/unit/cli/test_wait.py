@@ -4,6 +4,7 @@ import io
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,7 +12,13 @@ from emulator.clock import ManualClock
 from emulator.hubs import Stall
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.api_types.prefetch import ModelPrefetch
-from gpustack_delivery.api_types.resources import DRIVER_NAME, EVENTS, MODEL_ARTIFACTS, PODS
+from gpustack_delivery.api_types.resources import (
+    DRIVER_NAME,
+    EVENTS,
+    MODEL_ARTIFACTS,
+    NODE_MODEL_STORES,
+    PODS,
+)
 from gpustack_delivery.cli import wait
 from gpustack_delivery.cli.commands import load
 from gpustack_delivery.cli.wait.display import open_display
@@ -148,6 +155,27 @@ def test_a_prefetch_fails_once_too_few_nodes_can_ever_hold_its_model(
     status = {"desiredNodes": 10, "readyNodes": 1, "conditions": [degraded]}
     body = {"metadata": {"name": "p"}, "spec": {"minReady": min_ready}, "status": status}
     assert of_prefetch(ModelPrefetch.from_wire(body)).stage is stage
+
+
+def test_a_failure_that_becomes_final_ends_the_wait_for_an_artifact() -> None:
+    """The number of failed nodes stays the same, and they are not listed at every poll."""
+    kube = EmulatedKube()
+    kube.get_raw = Mock(side_effect=ForbiddenError("forbidden", code=403))
+    digest = "sha256:" + "0" * 64
+    status = {
+        "conditions": [{"type": "Resolved", "status": "True"}],
+        "resolved": {"manifestDigest": digest},
+        "nodes": {"failed": 1},
+    }
+    spec = {"source": {"huggingFace": {"repository": "acme/m"}}}
+    metadata = {"name": "m", "namespace": "team-a"}
+    kube.put(MODEL_ARTIFACTS, {"metadata": metadata, "spec": spec, "status": status})
+    poller = Poller(kube, "team-a", [NamedObject(MODEL_ARTIFACTS, "m")], "", 1)
+    for message, stage in (("HTTP 503", Stage.WAITING), (NEVER_FITS, Stage.FAILED)):
+        models = [{"digest": digest, "state": "Failed", "message": message}]
+        kube.put(NODE_MODEL_STORES, {"metadata": {"name": "a"}, "status": {"models": models}})
+        assert [poller.observe()[0].stage for _ in range(4)][-1] is stage
+    assert kube.calls.count("list nodemodelstores") == 2
 
 
 def test_a_timeout_and_a_refusal_exit_with_one_and_say_why(
