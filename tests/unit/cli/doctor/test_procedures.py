@@ -4,26 +4,38 @@ A procedure has the manual's steps and no other. The alerts are the chart's rule
 evaluates on what the worker and the plugins have exported each minute.
 """
 
+import os
 import shutil
 import subprocess
+import sys
+from base64 import b64decode
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from conformance import embedded
+from emulator.hubs import Status
 from emulator.node import NodeOptions
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli import doctor
 from gpustack_delivery.store.ledger.references import DELETED
+from gpustack_delivery.worker.certificates import generate_identity
 from tests.chart.test_monitoring import ALERTS
+from tests.signing import Key, policy
 from tests.unit.cli.doctor.test_cluster import arguments, pod, set_daemon_set_status
+from tests.unit.cli.fleet.harness import KUBECTL, model
 from tests.unit.cli.team import add_pod, add_prefetch
 from tests.unit.fakes import secret_data
-from tests.unit.installed.installation import API, FILES, Installation, installed
+from tests.unit.installed.installation import API, FILES, NAMESPACE, Installation, installed
+from tests.unit.installed.test_certificate import SERVICES, both_ports_work
 from tests.unit.installed.test_digest_access import create
+from tests.unit.worker.replica import tls_secret_data
 
 pytestmark = pytest.mark.needs("promtool")
 MIB = 1 << 20
@@ -82,8 +94,28 @@ class Site:
 
     def restart_the_plugin(self, meanwhile: Callable[[], object] = lambda: None) -> None:
         self.plugin.stop()
+        self.plugin = None
         meanwhile()
         self.plugin = self.env.embedded.start_plugin(self.node)
+
+    def upgrade(self, **values: dict) -> None:
+        """Do what `helm upgrade` does with these values, and replace the worker."""
+        chart = self.env.embedded
+        before = chart._objects
+        chart._values |= {key: chart._values.get(key, {}) | more for key, more in values.items()}
+        chart.install()
+        kept = {(one["kind"], one["metadata"]["name"]) for one in chart._objects}
+        for one in before:
+            name, namespace = one["metadata"]["name"], one["metadata"].get("namespace", "")
+            if (one["kind"], name) not in kept:
+                self.client.delete(one["apiVersion"], one["kind"], name, namespace=namespace)
+        chart.stop_worker()
+        chart.start_worker()
+
+    def assert_nothing_to_do(self, after_minutes: int) -> None:
+        self.wait(after_minutes)
+        status, said = self.doctor("--strict")
+        assert status == 0, said
 
     def doctor(self, *flags: str) -> tuple[int, str]:
         self.capsys.readouterr()
@@ -96,10 +128,9 @@ class Site:
             self.env.clock.advance(60)
             self.env.cluster.settle()
             assert self.env.embedded._worker
-            exported = {
-                'pod="worker"': self.env.embedded._worker._metrics.render(),
-                'node="node-a"': self.plugin._plugin._metrics.text(),
-            }
+            exported = {'pod="worker"': self.env.embedded._worker._metrics.render()}
+            if self.plugin:
+                exported['node="node-a"'] = self.plugin._plugin._metrics.text()
             scrape = {}
             for target, text in exported.items():
                 for family in text_string_to_metric_families(text.decode()):
@@ -165,9 +196,7 @@ def roll_out_on_a_disk_for_one_version(site: Site) -> None:
     site.end("serving")
     site.serve("next", "v2")
     for _ in range(4):
-        site.wait(3)
-        status, said = site.doctor("--strict")
-        assert status == 0, said
+        site.assert_nothing_to_do(3)
     site.wait(1)
     assert site.phases() == {"next": "Running"}
 
@@ -224,6 +253,91 @@ def add_and_remove_a_node(site: Site) -> None:
     node.remove()
 
 
+def rotate_a_signing_key(site: Site) -> None:
+    old, new = Key("old"), Key("new")
+
+    def trust(*keys: Key, comment: str = "") -> None:
+        text = policy(*(key.signer for key in keys), namespaces=["team-b"]) + comment
+        site.env.set_settings({"model-artifact-signature-policy": text})
+        site.assert_nothing_to_do(1)
+
+    trust(old)
+    hub = site.env.hub
+    repository = hub.add_repository("acme/signed", FILES | {"model.sig": old.sign(FILES)})
+    site.env.artifact("signed", "team-b", "acme/signed")
+    site.env.resolved("signed", "team-b")
+    site.env.mounted("signed", "signed", "team-b")
+    trust(old, new)
+    repository.commit(FILES | {"model.sig": new.sign(FILES)})
+    trust(old, new, comment="\n# look again")
+    trust(new)
+
+
+def supply_and_renew_a_certificate(site: Site) -> None:
+    mounted = site.folder / "certificate"
+    mounted.mkdir()
+
+    def issue() -> None:
+        data = tls_secret_data(generate_identity([f"{one}.{NAMESPACE}.svc" for one in SERVICES]))
+        metadata = {"name": "own", "namespace": NAMESPACE}
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}
+        site.env.cluster.apply([secret])
+        for name, content in data.items():  # as kubelet does
+            (mounted / name).write_bytes(b64decode(content))
+
+    issue()
+    options = partial(embedded.WorkerOptions, certificate_directory=mounted)
+    with patch.object(embedded, "WorkerOptions", options):
+        site.upgrade(worker={"certificateSecret": "own"})
+    site.assert_nothing_to_do(1)
+    issue()
+    for _ in range(3):
+        site.wait(1)
+        assert both_ports_work(site.env)
+
+
+def upload_a_model(site: Site) -> None:
+    files = model(site.folder / "mine", 1, size_bytes=9000)
+    (site.folder / "node-a").symlink_to(site.node.cache_root)
+    kubectl = site.folder / "kubectl"
+    kubectl.write_text(KUBECTL.format(folder=site.folder, python=sys.executable))
+    kubectl.chmod(0o755)
+    path = f"{site.folder}:{os.environ['PATH']}"
+    site.capsys.readouterr()
+    with patch.dict(os.environ, PATH=path, KUBECONFIG=str(site.env.cluster.kubeconfig())):
+        assert main(["upload", str(site.folder / "mine"), "-n=team-a"]) == 0
+    site.client.create(yaml.safe_load(site.capsys.readouterr().out))
+    site.assert_nothing_to_do(1)
+    assert site.env.mounted("mine", "mine", "team-a") == files
+
+
+def check_the_filesystem(site: Site) -> None:
+    site.client.patch("v1", "Node", "node-a", {"spec": {"unschedulable": True}})
+    site.end("serving")
+    site.node.stop_kubelet()
+
+    def fsck() -> None:
+        site.wait(5)
+        site.node.start_kubelet()
+
+    site.restart_the_plugin(fsck)
+    site.client.patch("v1", "Node", "node-a", {"spec": {"unschedulable": False}})
+
+
+def remove_and_reinstall_the_plugins(site: Site) -> None:
+    site.end("serving")
+    site.client.delete(API, "ModelArtifact", "v1", namespace="team-a")
+
+    def remove() -> None:
+        site.upgrade(modelManager={"enabled": False})
+        site.wait(2)
+        assert site.client.list(API, "NodeModelStore") == []
+        site.upgrade(modelManager={"enabled": True})
+        set_daemon_set_status(site.env.cluster, pods=1)
+
+    site.restart_the_plugin(remove)
+
+
 @pytest.mark.parametrize(
     "procedure",
     [
@@ -240,14 +354,17 @@ def add_and_remove_a_node(site: Site) -> None:
         restore_an_artifact_from_a_backup,
         import_a_model,
         add_and_remove_a_node,
+        rotate_a_signing_key,
+        supply_and_renew_a_certificate,
+        upload_a_model,
+        check_the_filesystem,
+        remove_and_reinstall_the_plugins,
     ],
 )
 def test_a_procedure_leaves_nothing_to_do(site: Site, procedure: Callable[[Site], None]) -> None:
     procedure(site)
     for minutes in (1, 5):  # a plugin inspects its mounts, and counts a Pod as stalled, within five
-        site.wait(minutes)
-        status, said = site.doctor("--strict")
-        assert status == 0, said
+        site.assert_nothing_to_do(minutes)
     site.assert_alerts()
 
 
@@ -308,7 +425,20 @@ def test_a_full_cache_is_told_for_as_long_as_a_pod_waits(site: Site) -> None:
     assert site.doctor()[0] == 1
     site.assert_alerts("GpustackCacheFull", "GpustackPodsWait")
     site.end("next")
-    site.wait(7)
-    status, said = site.doctor("--strict")
-    assert status == 0, said
+    site.assert_nothing_to_do(7)
     site.assert_alerts(last_minutes=1)
+
+
+def test_a_stalled_pod_does_not_revive_another_models_failure(site: Site) -> None:
+    env = site.env
+    env.artifact("tiny", "team-a")
+    env.resolved("tiny", "team-a")
+    env.hub.faults.add(Status(403), at="resolve", path="*config.json")
+    add_pod(env, "refused", {"artifactName": "tiny"})
+    site.wait(8)
+    site.assert_alerts("GpustackDeliveryFails", "GpustackPodsWait")
+    site.end("refused")
+    site.artifact("v2")
+    site.serve("next", "v2")
+    site.wait(7)
+    site.assert_alerts("GpustackCacheFull", "GpustackPodsWait", last_minutes=1)
