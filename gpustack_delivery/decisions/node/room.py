@@ -69,6 +69,7 @@ class Survey:
         spare_bytes: what is left under the high watermark after a collection; may be negative.
         spare_inodes: the free inodes after a collection.
         pinned: the digests that the node pins.
+        can_wait: whether whoever asks for room asks again later, as a download does.
     """
 
     usage: DiskUsage
@@ -79,6 +80,7 @@ class Survey:
     holders: Holders
     pinned: frozenset[str]
     now: float
+    can_wait: bool = True
 
     def yielding(self, digest: str) -> list[IdlePartial]:
         """Return the partial downloads that give way to a digest; pinned ones only to a pinned."""
@@ -87,8 +89,8 @@ class Survey:
     def _takes(self, digest: str, room: Room) -> list[IdlePartial]:
         """Return `yielding`, or none if the unused trees make the room when their grace ends."""
         resting_bytes = sum(size_bytes for _, size_bytes in self.holders.resting)
-        can_wait = room.missing_bytes <= self.spare_bytes + resting_bytes
-        return [] if can_wait else self.yielding(digest)
+        soon_fits = room.missing_bytes <= self.spare_bytes + resting_bytes
+        return [] if soon_fits and self.can_wait else self.yielding(digest)
 
     def sacrifices(self, digest: str, room: Room) -> Iterator[IdlePartial]:
         """Yield the partial downloads to remove for a download that fits only without them.

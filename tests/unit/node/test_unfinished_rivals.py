@@ -7,11 +7,12 @@ from typing import Any
 import pytest
 
 from gpustack_delivery.api_types.wire import optional_time
+from gpustack_delivery.decisions.node.room import Room
 from gpustack_delivery.errors import AttemptError, FailureReason
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.store.layout import hex_of
 from tests.unit.node.harness import NodeHarness
-from tests.unit.node.tight_disk import LAST_FILE, TightDisk
+from tests.unit.node.tight_disk import KIB, LAST_FILE, TightDisk
 
 
 class Halves(TightDisk):
@@ -108,6 +109,19 @@ def test_no_download_loses_its_files_if_an_unused_model_soon_makes_the_room(disk
         disk.advance(60)
         disk.ask("new")
     assert (disk.models(), disk.halves()) == ({"new"}, {"a"})
+
+
+def test_an_import_need_not_wait_for_an_unused_model(
+    disk: Halves, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk.leave_half("a")
+    disk.advance(600)
+    disk.add("old", 400)
+    disk.use_once("old")
+    digest = f"sha256:{'a' * 64}"
+    monkeypatch.setattr(disk.node.plugin._cache.partials, "is_imported", digest.__eq__)
+    assert disk.node.plugin._collector.reserve_import(digest, Room(350 * KIB, 1, 350 * KIB))
+    assert (disk.models(), disk.halves()) == ({"old"}, set())
 
 
 @pytest.mark.parametrize("restart", [False, True])
