@@ -8,7 +8,7 @@ groups:
       - alert: GpustackDeliveryFails
         expr: |
           sum by (node, result) (increase(gpustack_model_manager_materializations_total{result!~"published|Canceled|InsufficientCapacity"}[90m])) > 0
-            unless on (node, result) gpustack_model_manager_failing_pods == 0
+            and on (node, result) gpustack_model_manager_failing_pods > 0
         labels: {severity: warning}
         annotations:
           summary: Downloads fail on {{ $labels.node }} with {{ $labels.result }}
@@ -32,7 +32,7 @@ groups:
       - alert: GpustackCacheFull
         expr: |
           sum by (node) (increase(gpustack_model_manager_materializations_total{result="InsufficientCapacity"}[90m])) > 0
-            unless on (node) gpustack_model_manager_failing_pods{result="InsufficientCapacity"} == 0
+            and on (node) gpustack_model_manager_failing_pods{result="InsufficientCapacity"} > 0
         for: 10m
         labels: {severity: warning}
         annotations:

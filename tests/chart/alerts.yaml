@@ -49,6 +49,8 @@ tests:
     input_series:
       - {series: 'gpustack_model_manager_materializations_total{node="a", result="AccessDenied"}', values: 0x9 1x64 2x64 3x64 3x100}
       - {series: 'gpustack_model_manager_materializations_total{node="b", result="InsufficientCapacity"}', values: 0x9 1x64 2x64 3x64 3x100}
+      - {series: 'gpustack_model_manager_failing_pods{node="a", result="AccessDenied"}', values: 0x9 1x300}
+      - {series: 'gpustack_model_manager_failing_pods{node="b", result="InsufficientCapacity"}', values: 0x9 1x300}
       - {series: 'gpustack_worker_leader{pod="one"}', values: 1x320}
       - {series: 'gpustack_worker_unrestartable_pods{pod="one", cause="NoSource"}', values: 0x320}
     promql_expr_test:
@@ -59,6 +61,16 @@ tests:
           - {labels: '{alertname="GpustackDeliveryFails"}', value: 1}
           - {labels: '{alertname="GpustackCacheFull"}', value: 1}
       - {expr: ALERTS, eval_time: 5h, exp_samples: []}
+
+  - name: failures that have ended, on a node that is then removed
+    interval: 1m
+    input_series:
+      - {series: 'gpustack_model_manager_materializations_total{node="a", result="AccessDenied"}', values: 0x9 1x20 stale}
+      - {series: 'gpustack_model_manager_materializations_total{node="a", result="InsufficientCapacity"}', values: 0x9 1x20 stale}
+      - {series: 'gpustack_model_manager_failing_pods{node="a", result="AccessDenied"}', values: 0x30 stale}
+      - {series: 'gpustack_model_manager_failing_pods{node="a", result="InsufficientCapacity"}', values: 0x30 stale}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname=~"GpustackDeliveryFails|GpustackCacheFull"}', eval_time: 50m, exp_samples: []}
 
   - name: a new leader that lists the Pods for four minutes, and from minute 21 cannot read them
     interval: 1m
@@ -81,6 +93,8 @@ tests:
     input_series:
       - {series: 'gpustack_model_manager_materializations_total{node="a", result="AccessDenied"}', values: 0x60 1x60}
       - {series: 'gpustack_model_manager_materializations_total{node="b", result="InsufficientCapacity"}', values: 0x60 1x60}
+      - {series: 'gpustack_model_manager_failing_pods{node="a", result="AccessDenied"}', values: 0x60 2x60}
+      - {series: 'gpustack_model_manager_failing_pods{node="b", result="InsufficientCapacity"}', values: 0x60 1x60}
       - {series: 'gpustack_model_manager_mounts_total{node="c", result="failed"}', values: 0+1x120}
       # Other downloads of the node flow.
       - {series: 'gpustack_model_manager_stalled_pods{node="a"}', values: 2x120}
