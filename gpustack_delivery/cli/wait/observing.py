@@ -70,7 +70,7 @@ _OWNERS: Final = (
     Resource("batch", "v1", "jobs", "Job"),
 )
 _PROGRESS_SECONDS: Final = 15.0
-_POLLS_PER_NODE_LIST: Final = 5
+_POLLS_PER_NODE_LIST: Final = 15
 
 
 def kind_named(word: str) -> Resource | None:
@@ -125,6 +125,7 @@ class Poller:
         self._polls = 0
         self._others = OtherVolumes(kube)
         self._final_failure = cache(self._read_final_failure)
+        self._stores = cache(self._read_stores)
         # Many Pods name one artifact; it is read once a poll.
         self._artifact = cache(partial(get_artifact, kube, namespace=namespace))
         self._progress = cache(self._read_progress)
@@ -139,6 +140,7 @@ class Poller:
         self._polls += 1
         if not self._polls % _POLLS_PER_NODE_LIST:
             self._final_failure.cache_clear()
+        self._stores.cache_clear()
         self._artifact.cache_clear()
         self._progress.cache_clear()
         self._warnings.cache_clear()
@@ -184,6 +186,9 @@ class Poller:
         why = counts.failed and self._final_failure(artifact.status.digest, counts.failed)
         return Readiness(Stage.FAILED, f"{state.text}: {why}") if why else state
 
+    def _read_stores(self) -> list[NodeModelStore]:
+        return list(map(NodeModelStore.from_wire, list_all(self._kube, NODE_MODEL_STORES)))
+
     def _read_final_failure(self, digest: str | None, _failed: int) -> str | None:
         """Return why no node can get a model: all that tried cannot, and none has a larger disk.
 
@@ -191,7 +196,7 @@ class Poller:
         failure can become final while the count stays.
         """
         with suppress(ForbiddenError):
-            stores = list(map(NodeModelStore.from_wire, list_all(self._kube, NODE_MODEL_STORES)))
+            stores = self._stores()
             messages = [message for one in stores for message in _messages(one, {digest})]
             if messages and all(map(is_final_failure, messages)):
                 largest = max(one.status.capacity.total_bytes for one in stores)

@@ -174,7 +174,7 @@ def test_a_failure_that_becomes_final_ends_the_wait_for_an_artifact() -> None:
     for message, stage in (("HTTP 503", Stage.WAITING), (NEVER_FITS, Stage.FAILED)):
         models = [{"digest": digest, "state": "Failed", "message": message}]
         kube.put(NODE_MODEL_STORES, {"metadata": {"name": "a"}, "status": {"models": models}})
-        assert [poller.observe()[0].stage for _ in range(4)][-1] is stage
+        assert [poller.observe()[0].stage for _ in range(14)][-1] is stage
     assert kube.calls.count("list nodemodelstores") == 2
 
 
