@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from math import inf
 
 from gpustack_delivery.causes import OF_COMMAND, with_remedy
-from gpustack_delivery.cli.commands import CLIENTS, COMMANDS, PROGRAM, load
+from gpustack_delivery.cli.commands import CLIENTS, COMMANDS, PROGRAM, import_lazily, load
 from gpustack_delivery.errors import ConfigurationError, DeliveryError, SourceError
 from gpustack_delivery.net.repeats import Patience, applying
 from gpustack_delivery.terminal import Parser, guard_streams, one_line
@@ -24,10 +24,10 @@ def main(argv: Sequence[str] | None = None, program: str = PROGRAM) -> int:
     Ctrl-C returns 130, and a closed output pipe 141.
     """
     guard_streams()
-    if argv is None:
-        argv = sys.argv[1:]
-    arguments = list(argv)
+    arguments = list(sys.argv[1:] if argv is None else argv)
     name = arguments[0] if arguments else ""
+    if argv is None:  # the process is ours
+        import_lazily(name)
     if name not in COMMANDS:
         overview = _overview(program)
         overview.parse_args(arguments[:1] or ["--help"])

@@ -95,6 +95,8 @@ PORTABLE: Final = frozenset(
 """The commands that also work on macOS. The others need Linux."""
 CLIENTS: Final = PORTABLE | {"gc"}
 """The commands that wait for a busy server. The programs decide that for each operation."""
+_BRIEF: Final = frozenset({"models", "wait", "volume", "warm", "remove"})
+"""The commands that only ask the API server, and would spend most of their time on imports."""
 
 
 class Command(Protocol):
@@ -105,6 +107,17 @@ class Command(Protocol):
 
     def run(self, args: argparse.Namespace) -> int:
         """Run the command and return its exit status."""
+
+
+def import_lazily(name: str) -> None:
+    """Let a brief command import only what it uses. This changes the whole process.
+
+    Other libraries than `kubernetes` stay as they are, since they may rely on an import's effects.
+    """
+    if name in _BRIEF:
+        packages = "gpustack_delivery", "kubernetes"
+        sys.set_lazy_imports_filter(lambda importer, *_: (importer or "").startswith(packages))
+        sys.set_lazy_imports("all")
 
 
 def import_command(module: str) -> Command:

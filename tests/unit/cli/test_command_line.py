@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gpustack_delivery.__main__ import kubectl_plugin, main
+from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli.commands import COMMANDS
 
 ROOT = Path(__file__).parents[3]
@@ -98,13 +98,10 @@ def test_bash_completes_commands_flags_choices_and_files(
     assert done.stderr == ""
 
 
-def test_help_of_the_kubectl_plugin_uses_its_own_name(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sys, "argv", ["kubectl-gpustack", "models", "--help"])
-    with pytest.raises(SystemExit):
-        kubectl_plugin()
-    shown = capsys.readouterr().out
+def test_help_of_the_kubectl_plugin_uses_its_own_name() -> None:
+    program = "from gpustack_delivery.__main__ import kubectl_plugin; kubectl_plugin()"
+    command = [sys.executable, "-c", program, "models", "--help"]
+    shown = subprocess.check_output(command, text=True)  # noqa: S603
     assert shown.startswith("usage: kubectl gpustack models")
     assert "gpustack-delivery" not in shown
 

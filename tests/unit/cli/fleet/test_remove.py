@@ -176,6 +176,23 @@ def test_an_unfinished_upload_is_removed(fleet, tmp_path):
     assert not list((fleet.folder / "node-b/imported").glob(f"{digest[7:]}*"))
 
 
+def test_the_brief_commands_work_as_processes_which_import_lazily(fleet, tmp_path):
+    def run(*words):
+        command = [sys.executable, "-X", "importtime", "-m", "gpustack_delivery", *words]
+        done = subprocess.run(command, capture_output=True, text=True, check=True)  # noqa: S603
+        assert "oauthlib" not in done.stderr  # `kubernetes` needs it only for OIDC
+        return done.stdout
+
+    digest = cached(fleet, tmp_path, "brief", 11, ["node-a"])
+    assert "brief" in run("models", "-n=team-a")
+    assert "brief" in run("wait", "pod/brief-node-a", "-n=team-a", "--timeout=1m")
+    assert digest in run("volume", "brief", "-n=team-a")
+    assert "ModelPrefetch" in run("warm", "brief", "--all", "--dry-run", "-o=yaml", "-n=team-a")
+    release(fleet, "brief", digest, "node-a")
+    run("remove", digest)
+    assert fleet.holders(digest) == []
+
+
 def test_nodes_that_fail_or_hang_are_named(fleet, tmp_path):
     digest = cached(fleet, tmp_path, "v5", 5)
     release(fleet, "v5", digest, *NODES)
