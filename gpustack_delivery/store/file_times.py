@@ -6,7 +6,8 @@ and other content at the same path does not get a stale result. They lie between
 because ZIP refuses earlier dates, and so that they differ from those of any real write.
 
 The fraction of the second is each copy's own. Otherwise `cp -p` could replace a file with another
-node's copy that has decayed, and the check before a mount would see no change.
+node's copy that has decayed, and the check before a mount would see no change. A filesystem
+that stores whole seconds has no fraction for that, so its files keep their real times.
 
 A hard link has the time of the tree that it was taken from, which an earlier release may have
 written. That time stays, because Pods and the other tree's marker rely on it.
@@ -22,7 +23,7 @@ from gpustack_delivery.store.files import if_supported
 
 _NANOSECONDS: Final = 10**9
 _SECONDS: Final = range(347_155_200, 1_577_836_800)
-_GRAPHS: Final = (".xml", ".onnx", ".pdmodel")
+_GRAPHS: Final = (".xml", ".onnx", ".pdmodel", ".meta")
 """Files that name their weights in other files. OpenVINO looks at the time of the graph alone, and
 a fine-tuned model has the same graph, so that time must depend on the whole model.
 """
@@ -38,10 +39,10 @@ def _seconds(entry: ManifestEntry, manifest: Manifest) -> int:
 
 
 def set_time(path: Path, entry: ManifestEntry, manifest: Manifest) -> None:
-    """Give a verified file its time, unless it is a hard link or the filesystem refuses."""
+    """Give a verified file its time, unless it is a hard link or the filesystem cannot."""
     info = path.lstat()
-    if info.st_nlink <= 1:
-        fraction = info.st_ctime_ns % _NANOSECONDS
+    fraction = info.st_ctime_ns % _NANOSECONDS
+    if info.st_nlink <= 1 and fraction:
         _set(path, info, _seconds(entry, manifest) * _NANOSECONDS + fraction)
 
 

@@ -3,11 +3,15 @@
 import os
 import shutil
 import zipfile
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.host import kernel
+from gpustack_delivery.store.file_times import set_time
 from spec_tests.waiting import eventually
 from tests.unit.node.harness import read_files
 from tests.unit.node.test_scrubber import decay
@@ -108,3 +112,15 @@ def test_a_link_to_a_tree_of_an_earlier_release_leaves_its_time_alone(node, monk
     os.utime(old / "d/tokenizer", (1.7e9, 1.7e9))
     assert add(node, "new", TUNED).joinpath("d/tokenizer").samefile(old / "d/tokenizer")
     assert seconds(old)["d/tokenizer"] == 1.7e9
+
+
+def test_a_filesystem_of_whole_seconds_keeps_real_times(tmp_path, monkeypatch):
+    """Two nodes' copies would there have exactly the same time."""
+    file = tmp_path / "model.bin"
+    file.touch()
+    before = file.stat()
+    whole = SimpleNamespace(st_nlink=1, st_ctime_ns=1_700_000_000 * 10**9, st_atime_ns=0)
+    monkeypatch.setattr(Path, "lstat", lambda _: whole)
+    entry = ManifestEntry(file.name, 0, f"sha256:{'0' * 64}")
+    set_time(file, entry, Manifest.of([entry]))
+    assert file.stat().st_mtime_ns == before.st_mtime_ns
