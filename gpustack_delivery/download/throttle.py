@@ -6,7 +6,7 @@ scheduler's lock.
 
 import logging
 from collections import defaultdict
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
@@ -14,7 +14,7 @@ from typing import Final
 from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node import streams
-from gpustack_delivery.download.plan import RunningRequest
+from gpustack_delivery.download.plan import RunningRequest, SourceStats
 from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.net.rate_limits import Exceeded
 
@@ -159,7 +159,7 @@ class Throttle:
     due: float = inf
     is_starting: bool = True
     _open: dict[RunningRequest, _Open] = field(default_factory=dict)
-    _limits: dict[Hashable, dict[str, streams.ServerLimit]] = field(default_factory=dict)
+    _limited: dict[Hashable, SourceStats] = field(default_factory=dict)  # origins, by download
     _served: dict[str, float] = field(default_factory=dict)  # the latest `sent_at` with an answer
     _meters: dict[ByteSource, _Meter] = field(default_factory=_new_meters)
     _has_leftovers: bool = False
@@ -177,21 +177,17 @@ class Throttle:
         """Return whether reading from a peer may cost the node most of its origin's streams."""
         return not self._has_peers and self._meters[ByteSource.HUB].periods_alone > 0
 
-    def limits_of(self, download: Hashable) -> Mapping[str, streams.ServerLimit]:
-        """Return the limits that a download has met, by the name of their source."""
-        return self._limits.get(download, {})
-
-    def limits_at(self, name: str) -> list[streams.ServerLimit]:
-        """Return the limits that downloads have met at a source."""
-        return [limits[name] for limits in self._limits.values() if name in limits]
+    def admitted(self, name: str, now: float) -> float:
+        """Return the highest limit that a download has met at a source."""
+        return max((limit.at(now) for _, limit in self._limits_at(name)), default=inf)
 
     def forget(self, download: Hashable) -> None:
-        """Drop the limits of a download that has ended."""
-        self._limits.pop(download, None)
+        """Drop the limit of a download that has ended."""
+        self._limited.pop(download, None)
 
     def begin(self, request: RunningRequest, others: int, download: Hashable = None) -> None:
         """Count a download's request from now on. `others` are already open at its server."""
-        is_probe = any(others >= one.admitted for one in self.limits_at(request.stats.source.name))
+        is_probe = any(others >= limit.admitted for _, limit in self._limits_at(request.server))
         self._open[request] = _Open(download, others, is_probe, request.sent_at)
         self._has_peers |= request.stats.source.kind is ByteSource.PEER
         self.is_starting &= not self._has_peers
@@ -269,40 +265,35 @@ class Throttle:
         if request.answered and not state.is_served:
             state.is_served = True
             self._served[name] = max(self._served.get(name, -inf), request.sent_at)
-            self._raise_limits(request, now)
+            # Every download may open as many requests as the server has admitted with this one.
+            for stats, limit in self._limits_at(name):
+                if limit.since <= request.sent_at:
+                    # Some of those that were open when it was sent were refused, or still wait.
+                    answered = sum(one.answered for one in self._open if one.server == name)
+                    stats.limit = limit.raised(min(state.others + 1, answered), now)
 
-    def _raise_limits(self, request: RunningRequest, now: float) -> None:
-        """Let every download open as many requests as the server has admitted with this one."""
-        name = request.stats.source.name
-        for limits in self._limits.values():
-            if name in limits and limits[name].since <= request.sent_at:
-                # Some of those that were open when it was sent were refused, or still wait.
-                answered = sum(one.answered for one in self._open_at(name))
-                served = min(self._open[request].others + 1, answered)
-                limits[name] = limits[name].raised(served, now)
-
-    def _open_at(self, name: str) -> list[RunningRequest]:
-        return [request for request in self._open if request.stats.source.name == name]
+    def _limits_at(self, name: str) -> list[tuple[SourceStats, streams.ServerLimit]]:
+        limited = self._limited.values()
+        return [(one, one.limit) for one in limited if one.limit and one.source.name == name]
 
     def _refused(
         self, request: RunningRequest, state: _Open, failure: RetryableError, now: float
     ) -> bool:
-        name = request.stats.source.name
-        others = self._open_at(name)
+        others = [other for other in self._open if other.server == request.server]
         lately = request.sent_at - _SERVING_SECONDS
         accepted = any(other.answered or other.sent_at < lately for other in others)
         _count_refusal(request, state)
         refusal = streams.Refusal(
             count=request.plan.refusals[request.position],
             others=len(others),
-            serving=accepted or self._served.get(name, -inf) > lately,
+            serving=accepted or self._served.get(request.server, -inf) > lately,
             pause_seconds=failure.retry_after_seconds,
             is_declared=failure.limit is Exceeded.OPEN_REQUESTS,
             is_probe=state.is_probe,
             foreign=sum(self._open[other].download is not state.download for other in others),
         )
-        limit = refusal.lowered(self.limits_of(state.download).get(name), now)
-        self._limit(state.download, name, limit, str(failure))
+        limit = refusal.lowered(request.stats.limit, now)
+        self._limit(state.download, request.stats, limit, str(failure))
         return refusal.is_surplus
 
     def _withdraw_leftovers(self, now: float) -> None:
@@ -330,8 +321,7 @@ class Throttle:
         """
         ignored = defaultdict(list)
         for request, state in self._open.items():
-            name = request.stats.source.name
-            overtaken = self._served.get(name, -inf) > request.sent_at
+            overtaken = self._served.get(request.server, -inf) > request.sent_at
             if not (overtaken and _awaits_origin(request)):
                 continue
             count = request.plan.refusals[request.position]
@@ -339,21 +329,18 @@ class Throttle:
             if streams.is_ignored(now - request.sent_at, latency, state.others, count):
                 _count_refusal(request, state)
                 request.take_back()
-                ignored[state.download, name].append(state.others)
-        for (download, name), others in ignored.items():
-            limit = streams.after_ignored(others, self.limits_of(download).get(name), now)
-            self._limit(download, name, limit, "connections that wait for an answer")
+                ignored[state.download, request.stats].append(state.others)
+        for (download, stats), others in ignored.items():
+            limit = streams.after_ignored(others, stats.limit, now)
+            self._limit(download, stats, limit, "connections that wait for an answer")
 
     def _limit(
-        self, download: Hashable, name: str, limit: streams.ServerLimit | None, why: str
+        self, download: Hashable, stats: SourceStats, limit: streams.ServerLimit | None, why: str
     ) -> None:
-        limits = self._limits.setdefault(download, {})
-        if limit is None:
-            limits.pop(name, None)
-            return
-        if name not in limits:
-            _log.info("using fewer streams at a busy source: host=%s: %s", name, why)
-        limits[name] = limit
+        if limit and not stats.limit:
+            _log.info("using fewer streams at a busy source: host=%s: %s", stats.source.name, why)
+        stats.limit = limit
+        self._limited[download] = stats
 
 
 def _count_refusal(request: RunningRequest, state: _Open) -> None:
