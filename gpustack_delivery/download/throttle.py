@@ -45,16 +45,11 @@ class _Open:
 
 @dataclass(slots=True)
 class _Sums:
-    """The bytes and the times of some requests in the current period.
-
-    Args:
-        empty_seconds: what earlier periods without a byte have left of their `open_seconds`.
-    """
+    """The bytes and the times of some requests in the current period."""
 
     size_bytes: int = 0
     open_seconds: float = 0.0
     latency_seconds: float = 0.0
-    empty_seconds: float = 0.0
 
 
 @dataclass(slots=True)
@@ -93,10 +88,7 @@ class _Meter:
         seconds = now - self.began
         parts = [
             streams.Period(
-                seconds,
-                one.size_bytes,
-                one.open_seconds + one.empty_seconds,
-                latency_seconds=one.latency_seconds,
+                seconds, one.size_bytes, one.open_seconds, latency_seconds=one.latency_seconds
             )
             for one in self.sums.values()
         ]
@@ -109,7 +101,7 @@ class _Meter:
             self._move_window(period, ceiling, piece_bytes)
             self.began = now
             self.servers.clear()
-            self._clear_sums()
+            self.sums.clear()
         self.periods_alone = streams.periods_alone(
             self.periods_alone,
             period,
@@ -118,14 +110,6 @@ class _Meter:
             has_grown=self.window.streams > self.most_streams,
         )
         self.most_streams = max(self.most_streams, self.window.streams)
-
-    def _clear_sums(self) -> None:
-        """Keep only the time of downloads without bytes, whose next burst would seem too fast."""
-        for download, one in list(self.sums.items()):
-            del self.sums[download]
-            if one.open_seconds and not one.size_bytes:
-                seconds = one.empty_seconds + one.open_seconds - one.latency_seconds
-                self.sums[download] = _Sums(empty_seconds=seconds)
 
     def _move_window(self, period: streams.Period, ceiling: int, piece_bytes: int) -> None:
         if period.has_peers:
