@@ -61,7 +61,7 @@ _LONGEST_PERIODS_ALONE: Final = 120
 _GROWING_PERIODS_ALONE: Final = 2
 """A window of slow streams that still grows may turn out to need many."""
 _KEPT: Final = 0.75
-"""The part of the window or the memory that outlasts one bad period, as when the disk pauses."""
+"""The part of the window that outlasts one bad period, as when the disk pauses."""
 _RATE_SECONDS: Final = 2.0
 """A window's rate is averaged over this time."""
 _MOST_LATENCY: Final = 0.75
@@ -327,8 +327,11 @@ def proven_rate(before: float, received: float, stored: float) -> float:
 
     A burst into empty buffers is only received, and one out of full buffers is only stored. What
     is both counts at once, because the rate from a distant source cannot rise without more memory.
+
+    It never falls. A model that stalls keeps its read-ahead, so less memory would all be taken from
+    the other downloads, which would lower the rate again.
     """
-    return max(min(received, stored), _KEPT * before)
+    return max(before, min(received, stored))
 
 
 def spared_bytes(ahead_bytes: int) -> int:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.causes import Cause
+from gpustack_delivery.decisions.node import streams
 from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.net.http import TransportError
@@ -61,7 +62,7 @@ class Mirror:
 
     def __init__(self, root: Path, stack: ExitStack) -> None:
         self.engine = EngineHarness(root, concurrency=STREAMS)
-        self.models: list[Model] = []
+        self.models: list[MemorySource] = []
         self.admission = threading.Lock()
         self.limit = 1000
         self.refused = 0
@@ -74,13 +75,17 @@ class Mirror:
         files = {f"{number}-warm-{n}": bytes(PIECE * 1500) for n in range(warm)}
         files |= {f"{number}-cold-{n}": bytes(PIECE * 40) for n in range(cold)}
         model = Model(self, files, fault)
-        self.models.append(model)
-        self.engine.origin = lambda: model
-        running = self.engine.start(*itertools.starmap(entry, files.items()))
-        self._stack.callback(running.outcome)
-        self._stack.callback(running.cancellation.cancel)
+        self.start(model)
         self.engine.clock.advance(6)
         return model
+
+    def start(self, model: MemorySource) -> None:
+        """Begin a tenant's download of a model."""
+        self.models.append(model)
+        self.engine.origin = lambda: model
+        running = self.engine.start(*itertools.starmap(entry, model.files.items()))
+        self._stack.callback(running.outcome)
+        self._stack.callback(running.cancellation.cancel)
 
     def streams_of(self, model: Model) -> float:
         """Return how many connections' worth of bytes a model gets, once things have settled."""
@@ -126,3 +131,30 @@ def test_a_servers_limit_is_respected_and_shared(mirror: Mirror, limit: int, fau
     healthy = mirror.download(warm=1)
     assert mirror.streams_of(healthy) >= 0.8 * limit / 2
     assert mirror.refused < 50
+
+
+def test_a_model_that_stalls_does_not_cost_a_fast_download_its_memory(
+    mirror: Mirror, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node's memory shrank with its rate, until the stalled model held all that was left."""
+    monkeypatch.setattr(streams, "MODEST_MEMORY_BYTES", 54 * PIECE)
+    monkeypatch.setattr(streams, "MODEST_BYTES_PER_SECOND", 20 * PIECE)
+    engine = mirror.engine
+    engine.scheduler.change(concurrency=16, bytes_per_second=0)
+    healthy, stalling = (
+        MemorySource(engine.clock, {name: bytes(PIECE * 1500)}, name="", streams=16)
+        for name in "ab"
+    )
+    for model in (healthy, stalling):
+        model.bytes_per_second, model.answer_seconds = 16 * PIECE, 0.13
+        mirror.start(model)
+        engine.clock.advance(0.1)
+    engine.clock.advance(4)
+    before = healthy.sent_bytes
+    engine.clock.advance(2)
+    share = (healthy.sent_bytes - before) / 2
+    stalling.bytes_per_second = PIECE / 20
+    engine.clock.advance(5)
+    before = healthy.sent_bytes
+    engine.clock.advance(3)
+    assert (healthy.sent_bytes - before) / 3 >= 0.8 * share

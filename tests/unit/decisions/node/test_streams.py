@@ -82,7 +82,7 @@ def test_latency_is_taken_neither_for_a_full_link_nor_for_a_free_one(link, settl
 
 @pytest.mark.parametrize(
     ("before", "received", "stored", "proven"),
-    [(450, 900, 850, 850), (400, 720, 400, 400), (450, 450, 770, 450), (2000, 0, 0, 1500)],
+    [(450, 900, 850, 850), (400, 720, 400, 400), (450, 450, 770, 450), (2000, 0, 0, 2000)],
     ids=["faster", "into empty buffers", "out of full buffers", "a pause"],
 )
 def test_a_rate_earns_memory_at_once_unless_it_is_a_burst(before, received, stored, proven):
