@@ -150,6 +150,7 @@ class Throttle:
     _has_peers: bool = False
     _began: float = inf
     _rate: float = 0.0  # of the last period
+    _periods_anew: int = 0  # how many more periods set `proven_rate` by themselves
     _received_bytes: int = 0  # since `_began`, from all kinds of source
 
     @property
@@ -166,8 +167,9 @@ class Throttle:
         return max((limit.at(now) for _, limit in self._limits_at(name)), default=inf)
 
     def forget(self, download: Hashable) -> None:
-        """Drop the limit of a download that has ended."""
+        """Drop the limit of a download that has ended, and let the others earn memory anew."""
         self._limited.pop(download, None)
+        self._periods_anew = 2  # the current one still has its bytes
 
     def begin(self, request: RunningRequest, others: int, download: Hashable = None) -> None:
         """Count a download's request from now on. `others` are already open at its server."""
@@ -198,7 +200,9 @@ class Throttle:
         received, stored = (
             size / (now - self._began) for size in (self._received_bytes, stored_bytes)
         )
-        self.proven_rate = streams.proven_rate(self.proven_rate, received, stored)
+        before = 0.0 if self._periods_anew else self.proven_rate
+        self._periods_anew = max(0, self._periods_anew - 1)
+        self.proven_rate = streams.proven_rate(before, received, stored)
         self.is_starting &= streams.is_still_starting(self._rate, received)
         self._began, self._received_bytes, self._rate = now, 0, received
         busy = {request.stats.source.kind for request in self._open}

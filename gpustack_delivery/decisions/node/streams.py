@@ -328,8 +328,8 @@ def proven_rate(before: float, received: float, stored: float) -> float:
     A burst into empty buffers is only received, and one out of full buffers is only stored. What
     is both counts at once, because the rate from a distant source cannot rise without more memory.
 
-    It never falls. A model that stalls keeps its read-ahead, so less memory would all be taken from
-    the other downloads, which would lower the rate again.
+    It does not fall with the rate. A model that stalls keeps its read-ahead, so less memory would
+    all be taken from the other downloads, which would lower the rate again.
     """
     return max(before, min(received, stored))
 

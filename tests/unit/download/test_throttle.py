@@ -227,6 +227,17 @@ class MeasuredNode:
         return request
 
 
+def test_a_slow_download_does_not_inherit_the_memory_of_a_fast_one_that_has_ended(engine):
+    node = MeasuredNode(engine, has_peers=False)
+    for mib in (2048, 128):
+        node.receive(mib * MIB)
+    assert node.throttle.proven_rate > 2000 * MIB
+    node.throttle.forget("the fast one")
+    for mib in (1024, 128, 64):
+        node.receive(mib * MIB)
+    assert node.throttle.proven_rate == pytest.approx(128 * MIB, rel=0.01)
+
+
 def test_requests_that_outlast_a_larger_window_do_not_open_it_again(engine):
     """Their low speed was taken for the best, and a chain's root then used 64 streams."""
     node = MeasuredNode(engine, has_peers=False)
