@@ -12,6 +12,11 @@ from spec_tests.observe import UserClient
 from spec_tests.pods import Artifact
 from spec_tests.scenario import World
 
+ATTEMPT_SECONDS: Final = 240
+"""How long an attempt may retry a hub that answers with errors.
+
+The contract sets no limit. This one ends before an attempt without mount calls is canceled.
+"""
 _MANIFEST_LINES: Final = 30
 
 
@@ -35,7 +40,8 @@ def failed(world: World, artifact: Artifact, *, retry_after: float = 0.0) -> Jso
             return None
         return entry
 
-    return world.until(probe, f"the node lists {artifact.name} as Failed", within_seconds=120)
+    what = f"the node lists {artifact.name} as Failed"
+    return world.until(probe, what, within_seconds=ATTEMPT_SECONDS)
 
 
 def ready(world: World, artifact: Artifact, node: SpecNode | None = None) -> Json:

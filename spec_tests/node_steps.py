@@ -7,7 +7,7 @@ import zlib
 from typing import Final
 
 from emulator.contracts import Json
-from spec_tests.conditions import retry_at
+from spec_tests.conditions import ATTEMPT_SECONDS, retry_at
 from spec_tests.contract import METADATA_BYTES, ExpectedFile, ExpectedTree, pseudo_random
 from spec_tests.nodes import SpecNode
 from spec_tests.observe import CsiResult, PublishCall, files_containing
@@ -17,8 +17,6 @@ from spec_tests.scenario import World
 MEGABYTE: Final = 1_000_000
 DISK: Final = 10 * MEGABYTE
 """The size of a small cache, of which the default high watermark allows 8 MB."""
-_ATTEMPT_SECONDS: Final = 120
-"""How long an attempt may retry a hub that answers with errors."""
 
 
 def content_of(path: str, size: int | None = None) -> bytes:
@@ -71,7 +69,7 @@ def ended(world: World, artifact: Artifact, *, began: float = 0.0) -> Json:
         return entry
 
     what = f"status.models lists the download of {artifact.name!r} as Ready or Failed"
-    return world.until(probe, what, within_seconds=_ATTEMPT_SECONDS)
+    return world.until(probe, what, within_seconds=ATTEMPT_SECONDS)
 
 
 def expect_delivery(world: World, artifact: Artifact, what: str) -> None:
