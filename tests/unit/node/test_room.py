@@ -232,8 +232,8 @@ def test_room_that_appears_during_a_reservation_is_used(
 ) -> None:
     shortage = Collector.shortage
 
-    def then_the_writer_leaves(collector: Collector, digest: str, room: Room) -> Shortage | None:
-        found = shortage(collector, digest, room)
+    def then_the_writer_leaves(*arguments, **options):
+        found = shortage(*arguments, **options)
         disk.write_other(0)
         return found
 
