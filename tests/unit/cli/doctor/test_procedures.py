@@ -20,7 +20,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from conformance import embedded
-from emulator.hubs import Status
+from emulator.hubs import Stall, Status
 from emulator.node import NodeOptions
 from gpustack_delivery.__main__ import main
 from gpustack_delivery.cli import doctor
@@ -434,10 +434,13 @@ def test_a_stalled_pod_does_not_revive_another_models_failure(site: Site) -> Non
     env.artifact("tiny", "team-a")
     env.resolved("tiny", "team-a")
     env.hub.faults.add(Status(403), at="resolve", path="*config.json")
+    # Bytes of the other file that a later attempt gains would count as progress.
+    env.hub.faults.add(Stall(offset=0), path="model.safetensors")
     add_pod(env, "refused", {"artifactName": "tiny"})
     site.wait(8)
     site.assert_alerts("GpustackDeliveryFails", "GpustackPodsWait")
     site.end("refused")
+    env.hub.faults.clear()
     site.artifact("v2")
     site.serve("next", "v2")
     site.wait(7)
