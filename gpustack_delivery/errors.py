@@ -121,8 +121,7 @@ class ExternalError(DeliveryError):
 class AttemptError(ExternalError):
     """A download attempt ended without publishing.
 
-    `str(error)` is an optional detail that names no tenant, such as `HTTP 503`. `pause_seconds` is
-    how long the source asks clients to wait before the next request.
+    `str(error)` is an optional detail that names no tenant, such as `HTTP 503`.
     """
 
     path: str = ""
@@ -130,17 +129,9 @@ class AttemptError(ExternalError):
     for_owner: str = ""
     """Details that only the Pods which use this source may be told."""
 
-    def __init__(
-        self,
-        reason: FailureReason,
-        message: str = "",
-        *,
-        detail: str = "",
-        pause_seconds: float = 0.0,
-    ) -> None:
+    def __init__(self, reason: FailureReason, message: str = "", *, detail: str = "") -> None:
         super().__init__(message, detail=detail)
         self.reason = reason
-        self.pause_seconds = pause_seconds
 
     def of_file(self, path: str) -> Self:
         """Record which file failed, outside the public message, and return the error."""

@@ -73,6 +73,8 @@ class Patience:
         earns: whether answers add to that.
         deadline: the monotonic time after which no pause may end.
         on_pause: is told the reason and the seconds of each pause.
+        insists: is asked when the few `repeats` are not enough for a server that says when to ask
+            again. If it agrees, the request waits for that time, and gets all of `REPEATS`.
     """
 
     def __init__(
@@ -83,12 +85,14 @@ class Patience:
         earns: bool = True,
         deadline: float = inf,
         on_pause: Callable[[str, float], None] = lambda _why, _seconds: None,
+        insists: Callable[[], bool] = bool,
     ) -> None:
         self._clock = clock
         self._repeats = repeats
         self._earns = earns
         self._deadline = deadline
         self._on_pause = on_pause
+        self._insists = insists
         self._ended = ClockEvent(clock)
         self._counting = threading.Lock()
         self._answers = 0
@@ -125,11 +129,13 @@ class Patience:
         longest = LONGEST_ASKED_SECONDS
         if self._repeats < REPEATS:  # a long pause is left to its schedule, unless much is at stake
             longest = doubled(4.0, allowed, 120.0)
-        if failures > allowed or setback.asked_seconds > longest or self._ended.is_set():
+        asked = setback.asked_seconds
+        is_out = failures > allowed or asked > longest
+        if self._ended.is_set() or (is_out and not (asked and self._insists())):
             return False
         # Nodes behind one address share a rate limit, and must not all return at the same moment.
         spread = random.uniform(1.0, 1.2)  # noqa: S311 - spreads load, guards nothing
-        seconds = pause_after(failures, setback.asked_seconds * spread)
+        seconds = pause_after(failures, min(asked, LONGEST_ASKED_SECONDS) * spread)
         ends = now + seconds
         if ends > self._deadline or (ends > self._brief_until and self._can_do_without()):
             return False

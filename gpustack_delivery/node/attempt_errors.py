@@ -81,7 +81,7 @@ def listing_error(error: SourceError, summary: str) -> AttemptError:
     message = summary or error.public or f"the listing {what}; the plugin's log says why"
     message = with_route(message, error.route)
     detail = f"{error.with_host()} {error.detail}".rstrip()
-    failure = AttemptError(reason, message, detail=detail, pause_seconds=error.pause_seconds)
+    failure = AttemptError(reason, message, detail=detail)
     if summary:
         return failure
     if error.public != str(error):

@@ -10,6 +10,7 @@ manifest and the files from peers.
 
 import functools
 import logging
+import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass
@@ -32,7 +33,8 @@ from gpustack_delivery.errors import (
     ResolutionReason,
     SourceError,
 )
-from gpustack_delivery.net.repeats import LONGEST_ASKED_SECONDS, Patience, Setback, applying, repeat
+from gpustack_delivery.net.open_requests import tracked_by
+from gpustack_delivery.net.repeats import LONGEST_PAUSE_SECONDS, Patience, applying
 from gpustack_delivery.node.attempt_errors import (
     listing_error,
     with_overwrite_hint,
@@ -238,47 +240,32 @@ class AttemptSteps:
     def _manifest(self, client: SourceClient | None, steering: Steering | None) -> Manifest:
         """Return the manifest from the source, or from a peer if that is absent or unavailable.
 
-        If the source asks for a pause, the attempt waits and lists again instead of failing,
-        because all nodes behind one IP address share the source's rate limit.
+        If the source asks for a pause and no peer has the manifest, the listing waits instead of
+        failing, because all nodes behind one IP address share the source's rate limit.
 
         Rules: NS-DL-05, NS-FR-03.
         """
-        patience = Patience(self.clock, on_pause=self._report_pause)
-        cancellation = self.attempt.cancellation
-        with cancellation.attached(patience.end), applying(patience):
-            try:
-                return repeat(lambda: self._any_listing(client, steering), self._asked_pause)
-            except AttemptError as error:
-                if cancellation.requested:  # perhaps during a pause
-                    raise AttemptError(FailureReason.CANCELED) from error
-                raise
+        asking = threading.Lock()  # a bucket is listed by several threads
+        of_peer: Manifest | None = None
 
-    def _any_listing(self, client: SourceClient | None, steering: Steering | None) -> Manifest:
+        def no_peer_has_it() -> bool:
+            nonlocal of_peer
+            with asking, applying(None), tracked_by(None):  # not as a part of the source's listing
+                of_peer = of_peer or (steering.listing() if steering else None)
+            return of_peer is None
+
         unavailable = self._no_peer_error()
         if client is not None:
             try:
-                return self._list(client)
+                return self._list(client, no_peer_has_it)
             except AttemptError as error:
                 if error.reason is not FailureReason.SOURCE_UNAVAILABLE:
                     raise
                 unavailable = error
-        manifest = steering.listing() if steering else None
-        if manifest is None:
+        no_peer_has_it()
+        if of_peer is None:
             raise unavailable
-        return manifest
-
-    @staticmethod
-    def _asked_pause(outcome: object) -> Setback | None:
-        match outcome:
-            case AttemptError(reason=FailureReason.SOURCE_UNAVAILABLE) if outcome.pause_seconds:
-                asked = min(outcome.pause_seconds, LONGEST_ASKED_SECONDS)  # a peer may have come
-                return Setback(str(outcome), asked_seconds=asked)
-        return None
-
-    def _report_pause(self, failure: str, seconds: float) -> None:
-        why = pause_message(failure, self.clock.now() + seconds)
-        _log.warning("%s: digest=%s", why, self.attempt.digest)
-        self.attempt.delayed(why, self.clock.monotonic() + seconds)
+        return of_peer
 
     def _no_peer_error(self) -> AttemptError:
         message = f"no node holds {self.attempt.digest}"
@@ -288,7 +275,7 @@ class AttemptSteps:
             message += ", and no source does; ask an administrator to upload it again"
         return AttemptError(FailureReason.SOURCE_UNAVAILABLE, message)
 
-    def _list(self, client: SourceClient) -> Manifest:
+    def _list(self, client: SourceClient, insists: Callable[[], bool]) -> Manifest:
         """List the selected files at the resolved commit, and check the listing's digest.
 
         Rules: NS-DL-03, NS-DL-04, NS-FR-04.
@@ -300,7 +287,15 @@ class AttemptSteps:
         repository = self.permit.source.repository
         commit = self.permit.resolved.revision
         cancellation = self.attempt.cancellation
-        patience = Patience(self.clock, _FIRST_REPEATS)
+
+        def report_pause(failure: str, seconds: float) -> None:
+            if seconds > LONGEST_PAUSE_SECONDS:  # so the source has asked for it
+                open_request.excuse(seconds)
+                why = pause_message(failure, self.clock.now() + seconds)
+                _log.warning("%s: digest=%s", why, self.attempt.digest)
+                self.attempt.delayed(why, self.clock.monotonic() + seconds)
+
+        patience = Patience(self.clock, _FIRST_REPEATS, on_pause=report_pause, insists=insists)
         with (
             SourceTimeouts(self.clock).source_call(patience) as open_request,
             cancellation.attached(open_request.abort),

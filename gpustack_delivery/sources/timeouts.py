@@ -26,6 +26,7 @@ from gpustack_delivery.waiting import wait_until
 _REQUESTS_AT_ONCE: Final = 8
 SOURCE_CALL_SECONDS: Final = 300.0
 LONGEST_CALL_SECONDS: Final = 1800.0
+_LONGEST_PAUSES_SECONDS: Final = 7200.0
 
 
 class SourceCall(OpenRequest):
@@ -37,6 +38,11 @@ class SourceCall(OpenRequest):
     interrupted = False
     answered_files = 0
     granted_seconds = SOURCE_CALL_SECONDS
+    paused_seconds = 0.0
+
+    def excuse(self, seconds: float) -> None:
+        """Leave a pause that the source asks for out of the time limit, up to two hours in all."""
+        self.paused_seconds = min(self.paused_seconds + seconds, _LONGEST_PAUSES_SECONDS)
 
     @property
     def too_long(self) -> str:
@@ -103,7 +109,11 @@ class SourceTimeouts:
         with self._changed:
             answered = 0
             while True:
-                wait_until(self._clock, self._changed, ended, began + open_request.granted_seconds)
+                paused = open_request.paused_seconds
+                deadline = began + open_request.granted_seconds + paused
+                wait_until(self._clock, self._changed, ended, deadline)
+                if open_request.paused_seconds > paused:
+                    continue
                 stuck = answered == open_request.answered_files
                 if ended() or stuck or open_request.granted_seconds >= LONGEST_CALL_SECONDS:
                     break

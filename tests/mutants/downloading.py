@@ -119,7 +119,7 @@ def needs_one_call_more(patch: Patch) -> None:
 @breaks("NS-DL-04")
 def checks_the_listing_after_the_download(patch: Patch) -> None:
 
-    def listed(self: Any, hub: Any) -> Manifest:
+    def listed(self: Any, hub: Any, _insists: Any) -> Manifest:
         repository = self.permit.source.repository
         commit = self.permit.resolved.revision
         found = hub.list_tree(

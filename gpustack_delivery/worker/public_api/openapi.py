@@ -16,6 +16,7 @@ import msgspec
 from gpustack_delivery.api_types.resources import GROUP, STORED_VERSION
 from gpustack_delivery.errors import KubeError
 from gpustack_delivery.httpd import Request, Response
+from gpustack_delivery.kube.responses import error_of
 from gpustack_delivery.net.repeats import pause_after
 from gpustack_delivery.ports import ApiForwarder, Clock, ForwardedRequest
 from gpustack_delivery.waiting import ClockEvent
@@ -53,6 +54,7 @@ class OpenApi:
         self._forwarder = forwarder
         self._pages: dict[str, _Document] = {}  # by path; replaced whole, by one thread
         self._etag: str | None = None  # of the CRDs' document from which they derive
+        self._asked_seconds = 0.0  # the Retry-After of the last failure
         self._stopping = ClockEvent(clock)
         self._reader = threading.Thread(target=self._refresh_loop, name="openapi", daemon=True)
 
@@ -99,11 +101,12 @@ class OpenApi:
             if status == 304 and self._etag:
                 return True
             if status != 200:
-                raise KubeError(f"the Kubernetes API answered {status}", code=status)
+                raise error_of(status, raw, retry_after=reply.header("Retry-After") or "")
             self._pages = _build_pages(raw)
             self._etag = reply.header("Etag")
         except (KubeError, msgspec.DecodeError, AttributeError, KeyError, TypeError) as error:
             _log.info("OpenAPI of the stored kinds cannot be read now: %s", error)
+            self._asked_seconds = error.retry_after_seconds if isinstance(error, KubeError) else 0.0
             return False
         return True
 
@@ -114,7 +117,7 @@ class OpenApi:
 
     def _pause(self, failures: int) -> float:
         longest = _REFRESH_SECONDS if self._pages else _FIRST_READ_SECONDS
-        return pause_after(failures, longest=longest) if failures else longest
+        return pause_after(failures, self._asked_seconds, longest) if failures else longest
 
 
 def _build_pages(raw: bytes) -> dict[str, _Document]:

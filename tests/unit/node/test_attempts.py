@@ -226,29 +226,6 @@ def test_one_namespace_cannot_take_all_download_slots(
     node.mount(digest, "u3", **TEAM_B)
 
 
-def test_a_rate_limit_shows_in_the_progress(
-    node: NodeHarness, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The mount call's error and the log say that the listing waits for the hub's rate limit."""
-    digest = node.add_artifact()
-    reason = ResolutionReason.SOURCE_UNAVAILABLE
-    node.hub.listing_error = SourceError(reason, "HTTP 429", pause_seconds=100)
-    node.start()
-    eventually(lambda: "listing the files; waiting until" in node.publish(digest)[1], "the wait")
-    assert "as the source asks: HTTP 429" in caplog.text
-
-
-def test_an_attempt_that_ends_during_a_rate_limit_is_canceled(node: NodeHarness) -> None:
-    digest = node.add_artifact()
-    reason = ResolutionReason.SOURCE_UNAVAILABLE
-    node.hub.listing_error = SourceError(reason, "HTTP 429", pause_seconds=590)
-    node.start()
-    eventually(lambda: "waiting until" in node.publish(digest)[1], "the wait")
-    node.clock.advance(301)
-    records = node.plugin._cache.digest_records
-    assert eventually(lambda: records.get(digest).reason, "the end") is FailureReason.CANCELED
-
-
 def test_only_the_pod_learns_which_file_is_wrong(node: NodeHarness) -> None:
     """The Pod's Event names the file, but the cluster-wide NodeModelStore status does not."""
     digest = node.add_artifact(files={"weights/model.bin": b"weights"})

@@ -17,11 +17,11 @@ class Reply:
     def __init__(self, status: int, body: Any = b"", etag: str = "") -> None:
         self.status = status
         self._body = body if isinstance(body, bytes) else json.dumps(body).encode()
-        self._etag = etag
+        self.headers = {"Etag": etag}
 
     def header(self, name: str) -> str:
-        """Return the ETag, and no other header."""
-        return self._etag if name == "Etag" else ""
+        """Return one of `headers`, or nothing."""
+        return self.headers.get(name, "")
 
     def read(self) -> bytes:
         """Return the body."""

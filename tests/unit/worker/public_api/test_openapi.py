@@ -255,6 +255,12 @@ def test_documents_are_unavailable_only_until_the_first_fetch(
     assert get(api, "/openapi/v3")[0] == 200
 
 
+def test_a_failed_fetch_is_repeated_no_sooner_than_the_server_asks() -> None:
+    busy = Reply(429)
+    busy.headers["Retry-After"] = "9"
+    assert loaded(FakeForwarder(busy))._pause(1) == 9
+
+
 def test_unknown_paths_are_not_found() -> None:
     for path in ("/openapi/", "/openapi/v3/apis/apps/v1", "/openapi/v4", "/openapi/v2/x"):
         with pytest.raises(StatusError) as refused:
