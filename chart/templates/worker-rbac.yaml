@@ -45,6 +45,10 @@ rules:
   - apiGroups: [worker.gpustack.ai]
     resources: [modeldeployments/finalizers, instances/finalizers]
     verbs: [update]
+  # For their Pod templates, which the worker does not cache.
+  - apiGroups: [worker.gpustack.ai]
+    resources: [modeldeployments, instances]
+    verbs: [get]
   {{- end }}
   - apiGroups: [""]
     resources: [pods]

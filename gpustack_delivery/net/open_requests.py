@@ -44,6 +44,9 @@ class OpenRequest:
         finally:
             self._wake = None
 
+    def received(self, size_bytes: int) -> None:
+        """Note a piece of a body that is kept in memory; an OSError from here ends the request."""
+
     def release(self) -> None:
         """Unregister the socket, because its connection returns to the pool."""
         with self._lock:

@@ -10,10 +10,12 @@ slow server. While such requests keep being answered, the limit is extended by `
 at a time, up to `LONGEST_CALL_SECONDS`.
 """
 
+import errno
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
+from math import inf
+from typing import Final, override
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.errors import SourceError
@@ -33,12 +35,23 @@ class SourceCall(OpenRequest):
     """One source operation, such as a listing, whose requests share a time limit.
 
     `interrupted` is set if `SourceTimeouts.interrupt` aborted it, rather than the time limit.
+    So it is once the bodies of its responses have used up `spare_bytes`.
     """
 
     interrupted = False
     answered_files = 0
     granted_seconds = SOURCE_CALL_SECONDS
     paused_seconds = 0.0
+    spare_bytes = inf
+
+    @override
+    def received(self, size_bytes: int) -> None:
+        with self._lock:
+            self.spare_bytes -= size_bytes
+        if self.spare_bytes < 0:
+            self.interrupted = True
+            self.abort()
+            raise OSError(errno.ECANCELED, "the operation reads more than it may")
 
     def excuse(self, seconds: float) -> None:
         """Leave a pause that the source asks for out of the time limit, up to two hours in all."""

@@ -4,12 +4,13 @@ To limit memory and keep credentials out of it, the caches hold only what the co
 a Secret that is its resourceVersion, the names of its credential keys and any IAM role that it asks
 for; for a claim, that it is not being deleted. Only our own Pods are cached, pending Pods that ask
 for an early image pull, Pods that the webhooks have labelled, and the `PodNeeds` of running Pods.
-The CRDs of ModelGrant, ModelDeployment, Instance and InstanceType need not be installed.
+ModelDeployments and Instances lack their Pod templates. The CRDs of these two, of ModelGrant and of
+InstanceType need not be installed.
 """
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypedDict
 
 from gpustack_delivery.api_types.artifact import ModelArtifact
@@ -164,6 +165,14 @@ def lists_driver(csi_node: Mapping[str, Any]) -> bool:
     return any(driver.get("name") == DRIVER_NAME for driver in drivers)
 
 
+def _bare_deployment(body: Json) -> ModelDeployment:
+    return replace(ModelDeployment.from_wire(body), roles=())
+
+
+def _bare_instance(body: Json) -> Instance:
+    return replace(Instance.from_wire(body), template={})
+
+
 class _Parts(TypedDict, total=False):
     """The fields, at any depth, that `PodNeeds` and the informer read from a Pod."""
 
@@ -253,8 +262,8 @@ class Informers:
         self._all.append(self.running_pods)
         optional = OptionalKinds(kube, clock)
         self.grants = add(MODEL_GRANTS, ModelGrant.from_wire, optional)
-        self.deployments = add(MODEL_DEPLOYMENTS, ModelDeployment.from_wire, optional)
-        self.instances = add(INSTANCES, Instance.from_wire, optional)
+        self.deployments = add(MODEL_DEPLOYMENTS, _bare_deployment, optional)
+        self.instances = add(INSTANCES, _bare_instance, optional)
         self.instance_types = add(INSTANCE_TYPES, InstanceType.from_wire, optional)
 
     def start(self) -> None:

@@ -107,8 +107,12 @@ class Consumers(Reconciler):
 
     def _reconcile(self, key: Key) -> float | None:
         namespace, name = key
-        found = self._consumers.get(name, namespace)
-        if found is None or found.metadata.terminating:
+        cached = self._consumers.get(name, namespace)
+        if cached is None:
+            return None
+        # Pod templates may be of any size, so the cache holds none.
+        found = cached.from_wire(self._kube.get(self._resource, name, namespace))
+        if found.metadata.terminating:
             return None
         owner = PodOwner(self._resource, found.metadata)
         parts = found.roles if isinstance(found, ModelDeployment) else [found]

@@ -52,6 +52,7 @@ def test_a_deployment_that_makes_no_pods_says_why(
     run.controllers += [Consumers(run.context, kind) for kind in (MODEL_DEPLOYMENTS, INSTANCES)]
     with run:
         (event,) = kube.all(EVENTS)
+        assert "container" not in repr(run.informers.deployments.items()), "a cached template"
     assert event["reason"] == reason
     assert word in event["message"]
 

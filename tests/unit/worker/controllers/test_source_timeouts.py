@@ -1,5 +1,6 @@
 """The timeout of hub queries, against a hub that never responds."""
 
+import json
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,6 +13,7 @@ from gpustack_delivery.api_types.resources import MODEL_ARTIFACTS
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.decisions import settings
 from gpustack_delivery.httpd import Request, Response, Server
+from gpustack_delivery.kube.controller import Controller
 from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.sources.timeouts import SOURCE_CALL_SECONDS, SourceTimeouts, for_each
 from gpustack_delivery.worker.source_clients import open_source_client
@@ -156,3 +158,36 @@ def test_losing_leadership_cancels_hub_requests() -> None:
             assert hub.requested.wait(20)
         assert not hub.released.is_set()
         assert run.condition_summary == "Unknown/Resolving"
+
+
+@pytest.mark.parametrize(("others", "listings"), [(100, 2), (20_000, 3)])
+def test_few_files_of_a_huge_repository_are_no_small_query(others, listings, monkeypatch) -> None:
+    """Small queries run by the dozen. One that reads much ends, and is run again as a large one."""
+    names = ["config.json", *(f"run/{number}.pt" for number in range(others))]
+    page = json.dumps([{"type": "file", "path": one, "size": 1, "oid": "a" * 40} for one in names])
+    small: set[int] = set()  # the listings of small reconciles, by their number
+    seen: list[str] = []
+
+    class ListingHub(SilentHub):
+        def _handle(self, request: Request) -> Response:
+            if "/tree/" in request.path:
+                seen.append(request.path)
+                return Response(200, body=page.encode())
+            return Response(200, body=b"1" if "/resolve/" in request.path else details)
+
+    details = json.dumps({"sha": "c" * 40}).encode()
+    mark_small = Controller.mark_small
+    monkeypatch.setattr(
+        Controller, "mark_small", lambda *given: (mark_small(*given), small.add(len(seen)))
+    )
+    hub = ListingHub()
+    with hub.server, ArtifactHarness(hub=hub) as run:
+        run.create(allowPatterns=["*.json"])
+        eventually(lambda: run.condition_summary == HEALTHY, "the resolution")
+        before = run.resolved["lastValidatedTime"]
+        run.advance(1.2 * DAY)
+        eventually(lambda: run.resolved["lastValidatedTime"] > before, "the revalidation")
+        assert run.condition_summary == HEALTHY
+    assert len(seen) == listings
+    assert 1 in small
+    assert listings == 2 or 2 not in small
