@@ -18,6 +18,7 @@ from gpustack_delivery.decisions.node.reporting import (
 )
 
 _IN_THE_POD: Final = "in the node's plugin Pod"
+BLOCKED: Final = "of models that only Pods mount which themselves wait for room"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +52,7 @@ class Holders:
         downloads: how many other downloads and imports run.
         idle: the other unfinished downloads, the earliest `until` first.
         import_bytes: the size of the interrupted imports.
+        blocked_bytes: the size of the trees whose Pods all wait for room; not in `mounted_bytes`.
     """
 
     resting: tuple[tuple[float, int], ...] = ()
@@ -59,6 +61,7 @@ class Holders:
     downloads: int = 0
     idle: tuple[IdlePartial, ...] = ()
     import_bytes: int = 0
+    blocked_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,6 +222,11 @@ def _waits(holders: Holders, short_bytes: int, *, is_waiting: bool) -> Iterator[
         )
         if resting_bytes >= short_bytes:
             return
+    if holders.blocked_bytes:
+        yield (
+            f"{format_size(holders.blocked_bytes)} {BLOCKED}, which are kept until such a Pod is "
+            "moved or scaled down"
+        )
     if holders.mounted_bytes:
         yield (
             f"{format_size(holders.mounted_bytes)} of models that Pods mount, which are kept until "

@@ -4,6 +4,9 @@ import pytest
 
 from emulator.node import NodeOptions
 from gpustack_delivery.__main__ import main
+from gpustack_delivery.api_types.artifact import ModelArtifact
+from gpustack_delivery.decisions.node.room import BLOCKED
+from gpustack_delivery.decisions.pods.rendering import volume
 from tests.unit.cli.doctor.test_cluster import run_doctor
 from tests.unit.cli.team import add_pod, add_prefetch
 from tests.unit.installed.installation import API, installed
@@ -59,3 +62,27 @@ def test_the_pod_the_prefetch_and_doctor_name_the_disk(capsys: pytest.CaptureFix
         assert TOLD not in capsys.readouterr().err, "the Pod's last Event is outdated"
     assert "\n".join(found.values()).count(TOLD) == 2, "for the Pods, and for the prefetch"
     assert "give the cache a disk of that size" in found["Pods"]
+
+
+def test_doctor_says_what_ends_a_wait_for_a_pods_own_room(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """Each of the Pod's two models fits, but not both."""
+    with installed() as env:
+        client = env.cluster.client
+        options = NodeOptions(disk_bytes=10 * MIB)
+        env.embedded.start_plugin(env.cluster.add_node("node-a", options=options))
+        volumes = []
+        for name in "ab":
+            env.hub.add_repository(f"acme/{name}", {"model.safetensors": name.encode() * 5 * MIB})
+            env.artifact(name, "team-a", f"acme/{name}")
+            env.resolved(name, "team-a")
+            artifact = client.get(API, "ModelArtifact", name, namespace="team-a")
+            volumes.append(volume(ModelArtifact.from_wire(artifact)) | {"name": name})
+        mounts = [{"name": name, "mountPath": f"/{name}"} for name in "ab"]
+        containers = [{"name": "main", "image": "x", "volumeMounts": mounts}]
+        spec = {"nodeName": "node-a", "containers": containers, "volumes": volumes}
+        metadata = {"name": "server", "namespace": "team-a"}
+        client.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+        env.until(lambda: BLOCKED in str(client.list(API, "NodeModelStore")), "the node says why")
+        assert "give the cache a disk for all their" in run_doctor(env.cluster, capsys)["Pods"]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gpustack_delivery.api_types.wire import format_time
-from gpustack_delivery.decisions.node.room import Holders, Room, Shortage
+from gpustack_delivery.decisions.node.room import BLOCKED, Holders, Room, Shortage
 from gpustack_delivery.errors import KubeError
 from gpustack_delivery.node.collector import Collector
 from gpustack_delivery.ports import FilesystemUsage
@@ -54,6 +54,36 @@ def test_an_unused_model_gives_way_to_another_writer_within_ten_seconds(disk: Ti
     disk.advance(10)
     assert disk.models() == {"b"}
     assert not disk.node.model(disk.digests["a"])
+
+
+def test_pods_that_hold_each_others_room_are_told_so(disk: TightDisk) -> None:
+    """Each Pod has two models, and either would fit alone. A running Pod has a third."""
+    node = disk.node
+    sizes = {"a1": 250, "b1": 250, "running": 50, "a2": 300, "b2": 300}
+
+    def ask(name: str) -> str:
+        target = node.target(name[0]).parent.with_name(name) / "mount"
+        target.parent.mkdir(exist_ok=True)
+        volume = {"volume_id": f"csi-{name}", "target_path": str(target)}
+        for _ in range(2):
+            _, told = node.publish(disk.digests[name], name[0], name=name, **volume)
+            disk.settle()
+        return told
+
+    for name, size in sizes.items():
+        disk.add(name, size)
+        ask(name)
+    disk.advance(10)
+    for name in ("a2", "b2"):
+        assert f"500.0 KiB {BLOCKED}, which are kept until such a Pod is moved" in ask(name)
+        assert "50.0 KiB of models that Pods mount" in ask(name)
+    for name in ("b1", "b2"):
+        target = node.target("b").parent.with_name(name) / "mount"
+        assert node.unpublish("b", volume_id=f"csi-{name}", target_path=str(target)) == ("OK", "")
+    for _ in range(3):
+        assert ask("a2")
+        disk.advance(GRACE / 3 + 5)
+    assert ask("a2") == ""
 
 
 def test_a_model_gives_way_when_its_grace_ends(disk: TightDisk) -> None:

@@ -40,6 +40,7 @@ from gpustack_delivery.cli.other_volumes import OtherVolumes
 from gpustack_delivery.decisions.entitlement import REFUSAL_REMEDY
 from gpustack_delivery.decisions.health import NO_PLUGIN, NODE_DOWN, is_stranded
 from gpustack_delivery.decisions.node.reporting import NEVER_FITS, is_stalled
+from gpustack_delivery.decisions.node.room import BLOCKED
 from gpustack_delivery.decisions.pods.mount_events import MountEvent
 from gpustack_delivery.decisions.pods.restarting import Obstacle, PodNeeds, Restarts
 from gpustack_delivery.decisions.pods.status import condition, has_ended, phase
@@ -75,6 +76,10 @@ _FAILURES: Final[Mapping[str, str]] = {
     FailureReason.INVALID_REQUEST: "correct the Setting that the line `nodes` names",
 }
 _LARGER_DISK: Final = "give the cache a disk of that size, or keep the model to nodes that have one"
+_ONE_AFTER_THE_OTHER: Final = (
+    "Pods that each have only some of their models cannot start; keep one of them from this node, "
+    "or give the cache a disk for all their models"
+)
 _UNRESOLVED: Final = "their ModelArtifact is not resolved"  # why is said once, for all its Pods
 _SEE_THE_NODE: Final = "see the line `node conditions`"
 _ASK_THE_NODE: Final = "check the node; its plugin's log names the file"
@@ -265,6 +270,8 @@ class Judge:
             why = f"the download failed, {entry.reason}: {entry.message}"
             ours = entry.reason != FailureReason.ACCESS_DENIED
             remedy = _LARGER_DISK if NEVER_FITS in entry.message else _FAILURES.get(entry.reason)
+            if BLOCKED in entry.message:
+                remedy = _ONE_AFTER_THE_OTHER
             if entry.reason in SOURCE_FAILURES and holds(status.conditions, DEGRADED):
                 remedy = "the ModelArtifact fails at its source too; see the line `artifacts`"
             if remedy:
