@@ -82,7 +82,7 @@ class RangeReader:
         ingest = transfer.ingest
         entry = request.wanted.entry
         start = request.position
-        size = min(ingest.buffer_bytes - start % ingest.piece_bytes, request.end - start)
+        size = min(request.buffer_bytes - start % ingest.piece_bytes, request.end - start)
         kind = request.stats.source.kind
         received = transfer.listener.received
         self._pause_timers()

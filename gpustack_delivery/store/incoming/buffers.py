@@ -33,6 +33,8 @@ QUEUED_BUFFERS: Final = 12
 
 An administrator who enlarges the buffers has faster nodes, which may queue as many times more.
 """
+FAST_BUFFER_PIECES: Final = 4
+"""The size to which buffers grow by themselves on a fast node."""
 _SPARE_SECONDS: Final = 5.0
 """A buffer that has not been needed for this long is freed, because the download has slowed."""
 SMALLEST_BYTES: Final = 64 << 10

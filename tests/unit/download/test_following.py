@@ -8,6 +8,7 @@ import pytest
 
 from gpustack_delivery.download.following import TOP_UPS, WINDOW_SECONDS
 from gpustack_delivery.download.limits import Budget
+from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.transfer import Transfer
 from gpustack_delivery.store.incoming.writer import AppendOnlyFile
 from spec_tests.waiting import eventually
@@ -101,7 +102,7 @@ def test_a_large_buffer_is_filled_and_written_as_one(
         "append",
         lambda file, facts: (sizes.append(len(facts)), append(file, facts)),
     )
-    engine.workers.buffer_pieces = 4
+    engine.scheduler = Scheduler(engine.clock, piece_bytes=PIECE, buffer_pieces=4)
     engine.origin = lambda: MemorySource(engine.clock, {"f": content}, name="", streams=1)
     engine.fetch(entry("f", content))
     assert engine.content("f") == content
@@ -122,7 +123,7 @@ def test_large_buffers_do_not_lengthen_slow_requests(
     """
     content = pattern(40 * PIECE)
     hub = MemorySource(engine.clock, {"f": content}, name="", streams=8, bytes_per_second=speed)
-    engine.workers.buffer_pieces = 4
+    engine.scheduler = Scheduler(engine.clock, piece_bytes=PIECE, buffer_pieces=4)
     engine.origin = lambda: hub
     engine.scheduler.change(concurrency=8, bytes_per_second=limit)
     engine.fetch(entry("f", content))

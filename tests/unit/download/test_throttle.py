@@ -222,7 +222,8 @@ class MeasuredNode:
     def _begin(self, stats: SourceStats) -> RunningRequest:
         start = len(self.requests)  # all but the first request read ahead
         wanted = Wanted(self._plan.entry, start, start + 1)
-        request = RunningRequest(self._plan, stats, wanted, start, start + 1, self._now, self._now)
+        now = self._now
+        request = RunningRequest(self._plan, stats, wanted, start, start + 1, now, now, 2 * MIB)
         self.throttle.begin(request, len(self.requests))
         return request
 
@@ -449,13 +450,33 @@ def test_memory_follows_the_rate_and_stays_within_a_twentieth_of_the_node(rate, 
     memory = NodeMemory(node_gib * GIB, 2 * MIB, 1)
     ceiling = Budget.of(min(64, memory.most_streams), 2 * MIB, None)
     files = min(files, ceiling.streams)
-    ahead = memory.present_budget(ceiling, 64, rate, files).ahead_bytes
-    whole = ahead + min(files + 12, 2 * ceiling.streams) * 2 * MIB
+    budget = memory.present_budget(ceiling, 64, rate, files)
+    ahead = budget.ahead_bytes
+    whole = ahead + min(files + 12, 2 * ceiling.streams) * budget.buffer_pieces * 2 * MIB
     assert 0 < ahead < whole <= node_gib * GIB / 20
     if rate < 500e6:
         assert whole <= 192 * MIB
     elif node_gib == 1024:
-        assert ahead == 1280 * MIB
+        assert whole <= 192 * MIB + rate - 500e6
+        assert ahead == 1280 * MIB or (rate == 2e9 and files > 1)
+
+
+@pytest.mark.parametrize(
+    ("rate", "node_gib", "limit_mib", "buffer_mib"),
+    [
+        (500e6, 256, None, 2),
+        (1e9, 256, None, 4),
+        (2e9, 256, None, 8),
+        (9e9, 256, None, 8),
+        (9e9, 8, None, 2),
+        (9e9, 256, 2048, 2),
+        (9e9, 256, 4096, 8),
+    ],
+)
+def test_buffers_grow_with_the_rate_where_there_is_memory(rate, node_gib, limit_mib, buffer_mib):
+    memory = NodeMemory(node_gib * GIB, 2 * MIB, 1)
+    ceiling = Budget.of(min(64, memory.most_streams), 2 * MIB, limit_mib and limit_mib * MIB)
+    assert 2 * memory.present_budget(ceiling, 64, rate, 4).buffer_pieces == buffer_mib
 
 
 @pytest.mark.parametrize(
@@ -488,7 +509,8 @@ def test_memory_follows_the_setting_and_the_containers_limit(
     concurrency: int, limit_mib: int | None, streams: int, ahead_mib: int
 ) -> None:
     limit = limit_mib and limit_mib * MIB
-    assert Budget.of(concurrency, 2 * MIB, limit) == Budget(streams, ahead_mib * MIB)
+    budget = Budget.of(concurrency, 2 * MIB, limit)
+    assert (budget.streams, budget.ahead_bytes) == (streams, ahead_mib * MIB)
 
 
 def test_streams_stay_within_the_limit_of_open_files(monkeypatch, caplog):

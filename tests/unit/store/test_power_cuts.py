@@ -59,10 +59,10 @@ def test_checkpoints_of_a_large_file_are_at_most_64_mib_apart(tmp_path, short_by
     workers = Workers(folder.disk, folder.workers.clock)
     entry = replace(folder.entries["w/large"], size_bytes=100 << 30)
     file = IncomingFile(entry, tmp_path / "part", workers, lambda _: None)
-    size = workers.piece_bytes - short_by
+    size = workers.buffer_bytes - short_by
     while not file.offer_checkpoint() and file.hashed_bytes < 130 << 20:
         file.add(file.hashed_bytes, workers.buffers.take(size), size)
         file.append_next()
         file.hash_next()
     file.discard()
-    assert 62 << 20 < file.hashed_bytes <= 64 << 20
+    assert (64 << 20) - workers.buffer_bytes < file.hashed_bytes <= 64 << 20
