@@ -77,18 +77,19 @@ def test_file_slice_is_sent_and_closed(serve: Serve, tmp_path: Path) -> None:
         return Response(200, [], FileSlice(files[-1], start, end - start))
 
     with closing(http_client(serve(handler))) as connection:
-        for start, end in [(0, 0), (0, 1), (5, 3_000_000), (0, len(content))]:
+        for start, end in [(0, 0), (0, 1), (5, 900), (5, 3_000_000), (0, len(content))]:
             connection.request("GET", f"/?{start}-{end}")
             assert connection.getresponse().read() == content[start:end]
     assert all(file.closed for file in files)
 
 
+@pytest.mark.parametrize("size", [1000, 1_000_000])
 def test_a_file_shorter_than_declared_aborts_the_connection(
-    serve: Serve, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    serve: Serve, tmp_path: Path, caplog: pytest.LogCaptureFixture, size: int
 ) -> None:
     path = tmp_path / "file"
-    path.write_bytes(b"x" * 1000)
-    server = serve(lambda _: Response(200, [], FileSlice(path.open("rb"), 0, 2000)))
+    path.write_bytes(b"x" * size)
+    server = serve(lambda _: Response(200, [], FileSlice(path.open("rb"), 0, size + 1000)))
     with closing(http_client(server)) as connection:
         connection.request("GET", "/")
         with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
