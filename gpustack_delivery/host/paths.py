@@ -12,9 +12,10 @@ handle one passes `if_unknown`, the answer that is safe for it.
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,15 @@ def exists(path: Path, *, if_unknown: bool | None = None) -> bool:
 def lexists(path: Path, *, if_unknown: bool | None = None) -> bool:
     """Return whether a path exists, even as a broken symlink."""
     return _has_mode(path.lstat, lambda _: True, if_unknown=if_unknown)
+
+
+def present_in(folder: Path, paths: Iterable[str]) -> set[str]:
+    """Return the relative paths that `lexists` finds in a folder, without a `Path` for each."""
+    return {
+        path
+        for path in paths
+        if _has_mode(partial(os.lstat, f"{folder}/{path}"), lambda _: True, if_unknown=None)
+    }
 
 
 def is_dir(path: Path, *, if_unknown: bool | None = None) -> bool:

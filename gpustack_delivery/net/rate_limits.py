@@ -24,6 +24,7 @@ from gpustack_delivery.ports import Clock
 MAX_PAUSE_SECONDS: Final = 3600.0
 """The cap on the pause that a server can ask for."""
 
+_LIMITING: Final = re.compile("RateLimit|Retry-After", re.IGNORECASE)
 _PARAMETER: Final = re.compile(r"\b(r|t|remaining|reset)\s*=\s*(\d{1,12})\b")
 _SECONDS: Final = re.compile(r'[\s"]*(\d{1,20}(?:\.\d+)?)\s*s?[\s"]*(?:,.*)?')
 _EPOCH: Final = 10**9  # a larger reset value is a Unix time, not a duration
@@ -180,6 +181,8 @@ class RateLimits:
 
     def record(self, url: str, token: Credential, status: int, headers: Mapping[str, str]) -> float:
         """Note a response's rate limit headers, and return the seconds that they ask to wait."""
+        if not _LIMITING.search(" ".join(headers)):  # cheaper than to look up each name
+            return 0.0
         seconds = requested_pause(headers, self._clock.now())
         _, is_api, _ = key = _bucket(url, token)
         limit = exceeded(headers)

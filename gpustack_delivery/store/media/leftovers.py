@@ -20,7 +20,7 @@ from typing import Final
 
 from gpustack_delivery.api_types.manifest import Manifest, ManifestEntry
 from gpustack_delivery.errors import ConfigurationError
-from gpustack_delivery.host.paths import exists, glob, is_dir, is_symlink, lexists
+from gpustack_delivery.host.paths import exists, glob, is_dir, is_symlink, lexists, present_in
 from gpustack_delivery.ports import Disk
 from gpustack_delivery.store.files import folded, missing_folders
 from gpustack_delivery.store.media.pull_records import Pulled, read_pulls, record_of, save_pull
@@ -63,8 +63,8 @@ class Leftovers:
         """
         own, of_others = self._by_owner()
         going = own | of_others if self.overwrite else own
-        is_hidden = any(map(self._hides_model, self._rivals() - going))
-        if (coming or is_hidden) and (conflict := self.conflict()):
+        matters = coming or any(map(self._hides_model, self._rivals() - going))
+        if matters and (conflict := self.conflict()):
             raise ConfigurationError(conflict)
         return going
 
@@ -118,10 +118,11 @@ class Leftovers:
 
     def _is_leftover(self, entry: ManifestEntry) -> bool:
         path = entry.path
+        if path in self.manifest.by_path:
+            return False
         # What is behind a link is outside the folder, and others may use it.
         parents = (self.folder / above for above in Path(path).parents[:-1])
-        linked = any(is_symlink(parent, if_unknown=True) for parent in parents)
-        if path in self.manifest.by_path or linked:
+        if any(is_symlink(parent, if_unknown=True) for parent in parents):
             return False
         if self.has(entry):
             return self._is_extra(path)
@@ -171,11 +172,11 @@ class Leftovers:
         A folder had an earlier revision if it has one of the model's paths. Records say which other
         files belong to that. Without one, as after release 0.6.0, any may.
         """
-        there = {path for path in self.manifest.by_path if lexists(self.folder / path)}
-        replaced = {(_role(path), _format(path)) for path in there}
+        replaced = {(_role(one), _format(one)) for one in weights if lexists(self.folder / one)}
         renamed = {_format(one) for one in weights if (_role(one), _format(one)) not in replaced}
         if not renamed:
             return
+        there = present_in(self.folder, self.manifest.by_path)
         asked = (pulled.asked for pulled in read_pulls(self.folder).values())
         earlier = {path for paths in asked if paths & there for path in paths}
         if there - earlier:

@@ -28,7 +28,7 @@ from gpustack_delivery.api_types.manifest import Folders, Manifest, ManifestEntr
 from gpustack_delivery.errors import ConfigurationError, HostError
 from gpustack_delivery.host import kernel
 from gpustack_delivery.host.hashing import Hashing
-from gpustack_delivery.host.paths import exists, glob, is_dir, lexists
+from gpustack_delivery.host.paths import exists, glob, is_dir, lexists, present_in
 from gpustack_delivery.host.platforms import UNSUPPORTED
 from gpustack_delivery.host.threads import in_parallel
 from gpustack_delivery.ports import Disk
@@ -204,7 +204,8 @@ def _rename(source: Path, destination: Path, *, overwrite: bool) -> None:
             if error.errno not in _UNSUPPORTED:
                 raise
         else:
-            source.unlink(missing_ok=True)
+            if create is os.link:
+                source.unlink(missing_ok=True)
             return
     source.replace(destination)
 
@@ -222,6 +223,8 @@ class _PresentFiles:
 
     def missing(self) -> list[ManifestEntry]:
         entries = self.manifest.entries
+        if not is_dir(self.folder, if_unknown=True):
+            return list(entries)
         there = in_parallel(self.has, entries, threads=_THREADS)
         return [entry for entry, found in zip(entries, there, strict=True) if not found]
 
@@ -339,10 +342,7 @@ def _check_places(
     for name in _parents(missing):
         if name not in leftovers and lexists(folder / name) and not is_dir(folder / name):
             raise ConfigurationError(f"{folder} has a file {name!r} where the model has a folder")
-    for entry in missing:
-        name = entry.path
-        if not lexists(folder / name):
-            continue
+    for name in sorted(present_in(folder, (entry.path for entry in missing))):
         if stat.S_ISDIR((folder / name).lstat().st_mode):
             if _has_only(folder, name, leftovers):
                 continue
@@ -400,9 +400,10 @@ def _move_files(
     for name in parents:
         _make_folders(folder / name)
     for entry in entries:
-        set_mode(tree / entry.path, mode)
+        source = tree / entry.path
+        set_mode(source, mode)
         try:
-            _move(tree / entry.path, folder / entry.path, entry, filler)
+            _move(source, folder / entry.path, entry, filler)
         except FileExistsError:  # the destination was created during the download
             if _PresentFiles(folder, Manifest.of([entry]), filler.workers).missing():
                 raise _occupied(folder, entry.path) from None
