@@ -17,6 +17,7 @@ from typing import Final
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.decisions.artifacts.connection_changes import gets_connection_checks
+from gpustack_delivery.decisions.artifacts.outcomes import StepFailure
 from gpustack_delivery.decisions.artifacts.retry_delays import retry_delay
 from gpustack_delivery.decisions.pods.restarting import PodNeeds
 from gpustack_delivery.errors import ResolutionReason, SourceError
@@ -99,7 +100,11 @@ class CredentialsInUse:
                 return due - now
             before, checks.asked_at = checks.asked_at, now
         with leaving_a_reserve(urgent=True):
-            failure = self._sources.ask(artifact, partial(self._ask, artifact, source))
+            outcome = self._sources.ask(artifact, partial(self._ask, artifact, source))
+        if outcome is None:  # interrupted, so the check is still due
+            checks.asked_at = before
+            return 0.0
+        failure = outcome if isinstance(outcome, StepFailure) else None
         checks.pause_seconds = CHECK_SECONDS
         if not (failure or was_public) and self._is_public.get(artifact.metadata.uid):
             checks.asked_at = before  # that has shown nothing about the private models

@@ -9,8 +9,10 @@ from typing import Final
 from gpustack_delivery.api_types.artifact import ModelArtifact
 from gpustack_delivery.api_types.sources import RemoteSource
 from gpustack_delivery.errors import SourceError
+from gpustack_delivery.net.open_requests import current_request
 from gpustack_delivery.ports import Clock, SourceClient
 from gpustack_delivery.redaction import Token
+from gpustack_delivery.sources.timeouts import SourceCall
 from gpustack_delivery.worker.access.connections import server_of
 
 _FRESH_SECONDS: Final = 60.0
@@ -65,11 +67,11 @@ class TokenChecks:
         with verdict.lock:
             now = self._clock.monotonic()
             if (doubted or verdict.accepted is None) and now - verdict.asked_at >= _FRESH_SECONDS:
-                verdict.asked_at = now
-                with suppress(
-                    SourceError
-                ):  # the artifact's own request reports the source's errors
+                with suppress(SourceError):  # the artifact's own request reports these
                     verdict.accepted = client.accepts(token)
+                operation = current_request()
+                if not (isinstance(operation, SourceCall) and operation.interrupted):
+                    verdict.asked_at = now  # an interrupted query is run again at once
             return verdict.accepted is False
 
     def forget(self, artifact: ModelArtifact) -> None:

@@ -1,7 +1,7 @@
 """An in-memory `ports.SourceClient`."""
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from gpustack_delivery.api_types.manifest import ManifestEntry
 from gpustack_delivery.api_types.node_store import SourceAccess
@@ -9,6 +9,7 @@ from gpustack_delivery.api_types.patterns import EVERYTHING, FileSelection, Patt
 from gpustack_delivery.api_types.sources import SourceKind
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.errors import ResolutionReason, SourceError
+from gpustack_delivery.net.open_requests import current_request
 from gpustack_delivery.ports import SourceClient
 from gpustack_delivery.redaction import Token
 
@@ -90,3 +91,17 @@ class FakeHub(SourceClient):
         self.tokens.append(token)
         if self.error is not None:
             raise self.error
+
+
+class HugeHub(FakeHub):
+    """A hub whose probes read a listing of 2 MiB, and that answers no aborted operation."""
+
+    def _called(self, call: str, token: Token | None) -> None:
+        operation = current_request()
+        assert operation
+        if call.startswith("probe"):
+            with suppress(OSError):
+                operation.received(2 << 20)
+        if operation.aborted:
+            raise SourceError(ResolutionReason.SOURCE_UNAVAILABLE, "aborted")
+        super()._called(call, token)

@@ -18,7 +18,7 @@ from tests.unit.worker.controllers.artifact_harness import (
 )
 from tests.unit.worker.controllers.test_bucket_checks import SOURCE, Bucket, put_secret
 from tests.unit.worker.controllers.test_token_checks import COUNT, sharing_a_secret, store_token
-from tests.unit.worker.fake_hub import FakeHub
+from tests.unit.worker.fake_hub import FakeHub, HugeHub
 
 REVOKED = "False/AccessDenied True/AccessDenied"
 
@@ -114,6 +114,14 @@ def test_at_a_mirror_public_models_do_not_hide_the_refusal(
     run.hub.accepted = False
     wait(run, 9)
     assert revoked(run) == {"m7"}
+
+
+@pytest.mark.parametrize("run", [HugeHub], indirect=True)
+def test_long_listings_do_not_postpone_a_refusal(run: ArtifactHarness) -> None:
+    """A check that reads more than a small query may is interrupted, which is no outage."""
+    run.hub.probe_error, run.hub.accepted = DENIED, False
+    wait(run, 9)
+    assert len(revoked(run)) == COUNT
 
 
 def test_the_engine_of_a_deployment_depends_on_the_secret_without_a_volume() -> None:

@@ -5,7 +5,7 @@ from gpustack_delivery.kube.objects import list_all
 from tests.unit.emulated_kube import EmulatedKube
 from tests.unit.fakes import secret_data
 from tests.unit.worker.controllers.artifact_harness import DAY, DENIED, ArtifactHarness
-from tests.unit.worker.fake_hub import FakeHub
+from tests.unit.worker.fake_hub import FakeHub, HugeHub
 
 COUNT = 12
 
@@ -47,5 +47,15 @@ def test_a_token_that_expires_is_found_out_for_every_artifact() -> None:
             harness.advance(60)
         # At the first resolution, at the first refusal, and at its confirmation.
         assert hub.calls.count("accepts") == 3
+        events = [one for one in list_all(kube, EVENTS) if one["reason"] == "InvalidToken"]
+        assert len({one["involvedObject"]["name"] for one in events}) == COUNT
+
+
+def test_an_interrupted_query_does_not_use_up_the_check_of_a_new_token() -> None:
+    kube, hub = sharing_a_secret(), HugeHub()
+    with ArtifactHarness(kube, hub) as harness:
+        hub.accepted = False
+        store_token(kube, "hf_second")
+        harness.settle()
         events = [one for one in list_all(kube, EVENTS) if one["reason"] == "InvalidToken"]
         assert len({one["involvedObject"]["name"] for one in events}) == COUNT
