@@ -12,7 +12,7 @@ from math import inf
 from gpustack_delivery.causes import OF_COMMAND, with_remedy
 from gpustack_delivery.cli.commands import CLIENTS, COMMANDS, PROGRAM, import_lazily, load
 from gpustack_delivery.errors import ConfigurationError, DeliveryError, SourceError
-from gpustack_delivery.net.repeats import Patience, applying
+from gpustack_delivery.net.repeats import Patience, Setback, applying
 from gpustack_delivery.terminal import Parser, guard_streams, one_line
 from gpustack_delivery.version import build_version
 lazy from gpustack_delivery.host.linux import SystemClock
@@ -62,9 +62,10 @@ def kubectl_plugin() -> int:
 def _patience(command: str, args: argparse.Namespace) -> Patience:
     """Return how long a command waits for a busy server: never beyond its `--timeout`."""
 
-    def report(why: str, seconds: float) -> None:
+    def report(setback: Setback, seconds: float) -> None:
         if seconds > 1:  # a single busy answer is not worth a line
-            sys.stderr.write(f"{command}: {one_line(why)}; asking again in {seconds:.0f} s\n")
+            why = one_line(setback.why)
+            sys.stderr.write(f"{command}: {why}; asking again in {seconds:.0f} s\n")
 
     clock = SystemClock()
     deadline = clock.monotonic() + getattr(args, "timeout", inf)

@@ -29,7 +29,7 @@ from gpustack_delivery.errors import (
 )
 from gpustack_delivery.host.threads import start
 from gpustack_delivery.kube.informer import Key
-from gpustack_delivery.net.repeats import Patience, applying, pause_after
+from gpustack_delivery.net.repeats import Patience, Setback, applying, pause_after
 from gpustack_delivery.ports import Clock
 from gpustack_delivery.redaction import describe_defect
 
@@ -222,7 +222,7 @@ class Controller:
             skipped = set(self._large.values())
         return next((lane for lane in self._ready if lane not in skipped), None)
 
-    def _hold_back(self, _why: str, seconds: float) -> None:
+    def _hold_back(self, _setback: Setback, seconds: float) -> None:
         """Count no reconcile as slow while the API server is busy; more would only add load."""
         with self._changed:
             self._calm_at = max(self._calm_at, self._clock.monotonic() + seconds + _SLOW_SECONDS)

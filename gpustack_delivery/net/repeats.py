@@ -72,7 +72,7 @@ class Patience:
             schedule of its own needs few, and should rather report the failure.
         earns: whether answers add to that.
         deadline: the monotonic time after which no pause may end.
-        on_pause: is told the reason and the seconds of each pause.
+        on_pause: is told the setback and the seconds of each pause.
         insists: is asked when the few `repeats` are not enough for a server that says when to ask
             again. If it agrees, the request waits for that time, and gets all of `REPEATS`.
     """
@@ -84,7 +84,7 @@ class Patience:
         *,
         earns: bool = True,
         deadline: float = inf,
-        on_pause: Callable[[str, float], None] = lambda _why, _seconds: None,
+        on_pause: Callable[[Setback, float], None] = lambda _setback, _seconds: None,
         insists: Callable[[], bool] = bool,
     ) -> None:
         self._clock = clock
@@ -139,7 +139,7 @@ class Patience:
         ends = now + seconds
         if ends > self._deadline or (ends > self._brief_until and self._can_do_without()):
             return False
-        self._on_pause(setback.why, seconds)
+        self._on_pause(setback, seconds)
         return not self._ended.wait(seconds)
 
 

@@ -20,7 +20,7 @@ from gpustack_delivery.api_types.manifest import Manifest
 from gpustack_delivery.api_types.patterns import FileSelection
 from gpustack_delivery.api_types.sources import RemoteSource, UploadedSource
 from gpustack_delivery.decisions.authorization import MountPermit
-from gpustack_delivery.download.retries import pause_message
+from gpustack_delivery.download.retries import LONG_PAUSE_SECONDS, pause_message
 from gpustack_delivery.download.reuse import reuse_files
 from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.scheduler import Scheduler
@@ -34,7 +34,7 @@ from gpustack_delivery.errors import (
     SourceError,
 )
 from gpustack_delivery.net.open_requests import tracked_by
-from gpustack_delivery.net.repeats import LONGEST_PAUSE_SECONDS, Patience, applying
+from gpustack_delivery.net.repeats import Patience, Setback, applying
 from gpustack_delivery.node.attempt_errors import (
     listing_error,
     with_overwrite_hint,
@@ -288,10 +288,10 @@ class AttemptSteps:
         commit = self.permit.resolved.revision
         cancellation = self.attempt.cancellation
 
-        def report_pause(failure: str, seconds: float) -> None:
-            if seconds > LONGEST_PAUSE_SECONDS:  # so the source has asked for it
+        def report_pause(setback: Setback, seconds: float) -> None:
+            if setback.asked_seconds > LONG_PAUSE_SECONDS:
                 open_request.excuse(seconds)
-                why = pause_message(failure, self.clock.now() + seconds)
+                why = pause_message(setback.why, self.clock.now() + seconds)
                 _log.warning("%s: digest=%s", why, self.attempt.digest)
                 self.attempt.delayed(why, self.clock.monotonic() + seconds)
 

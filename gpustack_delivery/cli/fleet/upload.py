@@ -224,8 +224,8 @@ def _send(plugins: Plugins, node: str, source: str, manifest: Manifest) -> int:
             ):
                 send(remote, manifest, files_of(source, manifest), show)
 
-        def show_pause(why: str, _seconds: float) -> None:
-            display.show([Observation(name, Stage.WAITING, f"will try again after: {why}")])
+        def show_pause(setback: Setback, _seconds: float) -> None:
+            display.show([Observation(name, Stage.WAITING, f"will try again after: {setback.why}")])
 
         with applying(Patience(clock, on_pause=show_pause)):
             repeat(attempt, lambda end: Setback(str(end)) if isinstance(end, CutOffError) else None)

@@ -75,6 +75,11 @@ def test_a_long_pause_is_reported_and_loses_no_page(
     assert asked == {"a": 1, "b": 2}
 
 
+def test_a_pause_as_short_as_the_backoff_is_reported_too(node: NodeHarness) -> None:
+    with listing(node, seconds=20, refusals=1) as (digest, _):
+        eventually(lambda: "the files; waiting until" in node.publish(digest)[1], "the wait")
+
+
 def test_a_peers_listing_spares_the_pause(node: NodeHarness, monkeypatch) -> None:
     steering = MagicMock()
     steering.listing.return_value = manifest_of(FILES)
