@@ -171,6 +171,15 @@ class IncomingFile:
             self._appending = True
         return True
 
+    def drop_early(self, start: int, end: int) -> bool:
+        """Release the pieces of a range and return True, unless all earlier bytes have arrived."""
+        with self._lock:
+            if start <= self._received:
+                return False
+            for at in [at for at in self._pieces if start <= at < end]:
+                self._release(at)
+        return True
+
     def append_next(self) -> tuple[bool, bool]:
         """Append the next piece to the file.
 
