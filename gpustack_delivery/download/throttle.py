@@ -7,7 +7,7 @@ scheduler's lock.
 import logging
 from collections import defaultdict
 from collections.abc import Hashable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
@@ -31,16 +31,14 @@ class _Open:
 
     Args:
         others: how many requests were open at its server when it was sent.
-        is_probe: whether the server has refused a request beside that many.
-        is_served: whether its answer has been counted.
+        answered: how many of those had been answered.
     """
 
     download: Hashable
     others: int
-    is_probe: bool
+    answered: int
     counted_at: float
     counted_bytes: int = 0
-    is_served: bool = False
 
 
 @dataclass(slots=True)
@@ -135,6 +133,7 @@ class Throttle:
         proven_rate: the bytes per second for which the node may hold memory.
         due: when the current period ends; never, if no request has been sent in it.
         is_starting: whether the rate has risen in every period so far, and no peer was asked.
+        served: what each server has served lately, by its name.
     """
 
     piece_bytes: int
@@ -143,8 +142,8 @@ class Throttle:
     due: float = inf
     is_starting: bool = True
     _open: dict[RunningRequest, _Open] = field(default_factory=dict)
-    _limited: dict[Hashable, SourceStats] = field(default_factory=dict)  # origins, by download
-    _served: dict[str, float] = field(default_factory=dict)  # the latest `sent_at` with an answer
+    served: dict[str, streams.Served] = field(default_factory=dict)
+    _limits: dict[str, streams.ServerLimit] = field(default_factory=dict)  # the latest, by server
     _meters: dict[ByteSource, _Meter] = field(default_factory=_new_meters)
     _has_leftovers: bool = False
     _has_peers: bool = False
@@ -163,18 +162,22 @@ class Throttle:
         return not self._has_peers and self._meters[ByteSource.HUB].periods_alone > 0
 
     def admitted(self, name: str, now: float) -> float:
-        """Return the highest limit that a download has met at a source."""
-        return max((limit.at(now) for _, limit in self._limits_at(name)), default=inf)
+        """Return the limit that a download has last met at a source."""
+        return self._limits[name].at(now, self.served.get(name)) if name in self._limits else inf
 
-    def forget(self, download: Hashable) -> None:
-        """Drop the limit of a download that has ended, and let the others earn memory anew."""
-        self._limited.pop(download, None)
+    def forget_rate(self) -> None:
+        """Let the downloads earn their memory anew, because one of them has ended."""
         self._periods_anew = 2  # the current one still has its bytes
 
-    def begin(self, request: RunningRequest, others: int, download: Hashable = None) -> None:
-        """Count a download's request from now on. `others` are already open at its server."""
-        is_probe = any(others >= limit.admitted for _, limit in self._limits_at(request.server))
-        self._open[request] = _Open(download, others, is_probe, request.sent_at)
+    def end_rest(self) -> None:
+        """Try more streams for a new download, as only the others have shown them to be useless."""
+        hub = self._meters[ByteSource.HUB]
+        hub.window = replace(hub.window, in_vain=0, rest_seconds=0.0)
+
+    def begin(self, request: RunningRequest, download: Hashable = None) -> None:
+        """Count a download's request from now on."""
+        others = [one.answered for one in self._open_at(request.server)]
+        self._open[request] = _Open(download, len(others), sum(others), request.sent_at)
         self._has_peers |= request.stats.source.kind is ByteSource.PEER
         self.is_starting &= not self._has_peers
         meter = self._meters[request.stats.source.kind]
@@ -250,39 +253,51 @@ class Throttle:
         self._received_bytes += read_bytes - state.counted_bytes
         state.counted_bytes = read_bytes
         state.counted_at = now
-        if request.answered and not state.is_served:
-            state.is_served = True
-            self._served[name] = max(self._served.get(name, -inf), request.sent_at)
-            # Every download may open as many requests as the server has admitted with this one.
-            for stats, limit in self._limits_at(name):
-                if limit.since <= request.sent_at:
-                    # Some of those that were open when it was sent were refused, or still wait.
-                    answered = sum(one.answered for one in self._open if one.server == name)
-                    stats.limit = limit.raised(min(state.others + 1, answered), now)
+        if request.answered:
+            request.stats.is_full |= request.plan.refusals[request.wanted.start] > 1
+            if request.sent_at > self._served_at(name):
+                self.served[name] = streams.Served(request.sent_at, state.answered + 1)
 
-    def _limits_at(self, name: str) -> list[tuple[SourceStats, streams.ServerLimit]]:
-        limited = self._limited.values()
-        return [(one, one.limit) for one in limited if one.limit and one.source.name == name]
+    def _open_at(self, name: str) -> list[RunningRequest]:
+        return [one for one in self._open if one.server == name]
+
+    def _served_at(self, name: str) -> float:
+        return self.served.get(name, streams.Served()).sent_at
 
     def _refused(
         self, request: RunningRequest, state: _Open, failure: RetryableError, now: float
     ) -> bool:
-        others = [other for other in self._open if other.server == request.server]
+        """Lower the download's limit, and return whether the range only waits for a free stream.
+
+        One refusal is often an accident, unless it asks for a pause. A second lowers the limit, and
+        the range then takes the place of a request that ends. Any further one is about the range.
+        A pause is skipped in this way only if the node's own requests have probably caused it.
+        """
+        name, refusals = request.server, request.plan.refusals
+        pause = failure.retry_after_seconds
+        count = refusals[request.position] = max(refusals[request.position], bool(pause)) + 1
+        others = self._open_at(name)
+        if failure.limit is Exceeded.OPEN_REQUESTS and (others or count <= 2):
+            self._lower(request, max(1, len(others)), 0.0, now, str(failure))
+            return True
         lately = request.sent_at - _SERVING_SECONDS
-        accepted = any(other.answered or other.sent_at < lately for other in others)
-        _count_refusal(request, state)
-        refusal = streams.Refusal(
-            count=request.plan.refusals[request.position],
-            others=len(others),
-            serving=accepted or self._served.get(request.server, -inf) > lately,
-            pause_seconds=failure.retry_after_seconds,
-            is_declared=failure.limit is Exceeded.OPEN_REQUESTS,
-            is_probe=state.is_probe,
-            foreign=sum(self._open[other].download is not state.download for other in others),
-        )
-        limit = refusal.lowered(request.stats.limit, now)
-        self._limit(state.download, request.stats, limit, str(failure))
-        return refusal.is_surplus
+        accepted = any(one.answered or one.sent_at < lately for one in others)
+        if not (accepted or self._served_at(name) > lately):
+            return False  # The server is down rather than full.
+        known = self._limits.get(name)
+        is_many = state.others >= min(known.admitted if known else inf, streams.FIRST_STREAMS)
+        if others and count > 1:
+            self._lower(request, len(others), pause, now, str(failure))
+        return count <= 2 and (is_many or not pause)
+
+    def _lower(
+        self, request: RunningRequest, others: int, pause: float, now: float, why: str
+    ) -> None:
+        stats = request.stats
+        if not stats.limit:
+            _log.info("using fewer streams at a busy source: host=%s: %s", request.server, why)
+        stats.limit = streams.lowered(stats.limit, others, pause, request.sent_at, now)
+        self._limits[request.server] = stats.limit
 
     def _withdraw_leftovers(self, now: float) -> None:
         """Abort the surplus of slow read-ahead when the node returns to its first streams.
@@ -307,34 +322,27 @@ class Throttle:
         A server that accepts only so many connections queues the others behind our own, which stay
         open. Their ranges would block the hash until the timeout.
         """
-        ignored = defaultdict(list)
+        ignored = defaultdict[SourceStats, list[RunningRequest]](list)
         for request, state in self._open.items():
-            overtaken = self._served.get(request.server, -inf) > request.sent_at
+            overtaken = self._served_at(request.server) > request.sent_at
             if not (overtaken and _awaits_origin(request)):
                 continue
             count = request.plan.refusals[request.position]
             latency = request.stats.latency_seconds
             if streams.is_ignored(now - request.sent_at, latency, state.others, count):
-                _count_refusal(request, state)
+                request.plan.refusals[request.position] += 1
                 request.take_back()
-                ignored[state.download, request.stats].append(state.others)
-        for (download, stats), others in ignored.items():
-            limit = streams.after_ignored(others, stats.limit, now)
-            self._limit(download, stats, limit, "connections that wait for an answer")
-
-    def _limit(
-        self, download: Hashable, stats: SourceStats, limit: streams.ServerLimit | None, why: str
-    ) -> None:
-        if limit and not stats.limit:
-            _log.info("using fewer streams at a busy source: host=%s: %s", stats.source.name, why)
-        stats.limit = limit
-        self._limited[download] = stats
-
-
-def _count_refusal(request: RunningRequest, state: _Open) -> None:
-    """Count a refused or ignored request against its range, and perhaps against its source."""
-    request.plan.refusals[request.position] += 1
-    request.stats.is_full |= state.is_probe and request.plan.ranged
+                ignored[request.stats].append(request)
+        for stats, requests in ignored.items():
+            request = min(requests, key=lambda one: self._open[one].others)
+            state = self._open[request]
+            if streams.is_about_number(len(requests), state.others, stats.limit):
+                # Some of the unanswered ones beside it were about to be served, and some ignored.
+                admitted = max(streams.FIRST_STREAMS, (state.others + state.answered) // 2)
+                why = "connections that wait for an answer"
+                self._lower(request, admitted, streams.IGNORED_SECONDS, now, why)
+            else:
+                stats.limit = None
 
 
 def _is_held_back(request: RunningRequest, now: float) -> bool:

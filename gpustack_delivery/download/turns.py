@@ -46,7 +46,7 @@ class SampleStream:
     sent_at: float
     taken_back: bool = False
     first_byte_at: float | None = None  # stays None, because a partial sample is useless
-    resumable = repeated = reads_ahead = False
+    resumable = repeated = False
     affordable = True
 
     def take_back(self) -> None:
@@ -234,15 +234,11 @@ class _Owed:
     is_old: bool  # whether it has had a whole turn
 
 
-def _least_loss(owed: _Owed) -> tuple[int, int, bool, bool, float]:
+def _least_loss(owed: _Owed) -> tuple[int, int, bool, float]:
     """Return a sort key that puts first the request to abort for a waiting download.
 
-    It belongs to the tenant and the download with the most streams. Among their requests it is the
-    oldest that can be resumed, or else the youngest, which wastes the fewest bytes. One that reads
-    ahead goes first, so that its memory is freed too.
+    It belongs to the tenant and the download with the most streams, and can be resumed if possible.
+    Among those it is the youngest, which wastes the fewest bytes and is the farthest from the hash.
     """
-    request = owed.request
     of_tenant, own = owed.streams
-    age = request.sent_at if request.resumable else -request.sent_at
-    frees_memory = request.resumable and owed.is_old and request.reads_ahead
-    return -of_tenant, -own, not request.resumable, not frees_memory, age
+    return -of_tenant, -own, not (owed.request.resumable and owed.is_old), -owed.request.sent_at

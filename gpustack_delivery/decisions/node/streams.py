@@ -18,7 +18,8 @@ Nothing here locks, waits or reads a clock. `download.throttle` measures, and ap
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from math import inf
+from typing import Final, NamedTuple
 
 FIRST_STREAMS: Final = 8
 """A node begins with the contract's default, and goes below it only at a server that refuses."""
@@ -36,7 +37,6 @@ _STARTING_PERIOD_SECONDS: Final = 0.3
 _PERIOD_LATENCIES: Final = 2
 _LONGEST_PERIOD_SECONDS: Final = 5.0
 """A period outlasts a distant source's wait for the first byte, but not a mirror's long fetch."""
-_SPARED_PART: Final = 10
 _SHORTEST_SECONDS: Final = 1e-3
 _RISING: Final = 1.25
 """A speed that grows by this factor in a period is still in TCP's slow start, or in ours."""
@@ -66,7 +66,7 @@ _RATE_SECONDS: Final = 2.0
 """A window's rate is averaged over this time."""
 _MOST_LATENCY: Final = 0.75
 """At most this part of a request counts as latency: a tiny body says nothing about the speed."""
-_IGNORED_SECONDS: Final = 2.0
+IGNORED_SECONDS: Final = 2.0
 _IGNORED_LATENCIES: Final = 10
 """A new connection and a redirect take several round trips."""
 _BURST_SECONDS: Final = 1.0
@@ -210,6 +210,13 @@ def periods_alone(
     return max(left - 1, _GROWING_PERIODS_ALONE if has_grown else 0)
 
 
+class Served(NamedTuple):
+    """When a server's latest request with an answer was sent, and how many it was then serving."""
+
+    sent_at: float = -inf
+    requests: int = 0
+
+
 @dataclass(frozen=True, slots=True)
 class ServerLimit:
     """How many requests may be open at a server before a download that it has refused must wait.
@@ -226,77 +233,27 @@ class ServerLimit:
     since: float
     probe_seconds: float
 
-    def at(self, now: float) -> int:
-        """Return the limit at a time."""
-        return self.admitted + int((max(0.0, now - self.since) / self.probe_seconds) ** 3)
+    def at(self, now: float, served: Served | None = None) -> int:
+        """Return the limit at a time. It is at least what the server has served since it was set.
 
-    def raised(self, served: int, now: float) -> ServerLimit:
-        """Return the limit after the server has `served` so many at once, for whichever download.
-
-        The downloads at a server thus have the same limit, unless it refuses only some of them.
+        The downloads at a full server thus have the same limit.
         """
-        return replace(self, admitted=served, since=now) if served > self.at(now) else self
+        risen = self.admitted + int((max(0.0, now - self.since) / self.probe_seconds) ** 3)
+        return max(risen, served.requests) if served and served.sent_at >= self.since else risen
 
 
-@dataclass(frozen=True, slots=True)
-class Refusal:
-    """A request that a server did not begin to serve, perhaps because too many were open.
-
-    One refusal is often an accident, which must not slow a node down. A server at its limit also
-    refuses the range's next request, so only that lowers the limit, unless the first has cost a
-    pause.
-
-    Args:
-        count: how often this range has been refused, this time included.
-        others: how many other requests are open at the server.
-        serving: whether the server has accepted requests. If not, it is down rather than full.
-        pause_seconds: the pause that the server asks for.
-        is_declared: whether the server says that too many requests are open.
-        is_probe: whether the request was sent although the server has refused that many before.
-        foreign: how many of the `others` belong to other downloads.
-    """
-
-    count: int
-    others: int
-    serving: bool
-    pause_seconds: float = 0.0
-    is_declared: bool = False
-    is_probe: bool = False
-    foreign: int = 0
-
-    @property
-    def is_surplus(self) -> bool:
-        """Return whether the range just waits for a free stream, without using up a retry.
-
-        The pause that a server asks for is skipped only if the node itself has probably caused the
-        refusal. The range then takes the place of a request that would have been sent anyway.
-        """
-        if self.is_declared:
-            return self.others > 0 or self.count == 1
-        if self.pause_seconds:
-            return (
-                self.serving and self.count == 1 and (self.others >= FIRST_STREAMS or self.is_probe)
-            )
-        return self.serving and self.count <= 2
-
-    def lowered(self, limit: ServerLimit | None, now: float) -> ServerLimit | None:
-        """Return the download's limit after this refusal; None means that it has none."""
-        pause_seconds = 0.0 if self.is_declared else self.pause_seconds
-        is_proof = self.is_declared or (self.serving and (self.count > 1 or pause_seconds > 0))
-        if not (is_proof and self.others):
-            return limit
-        # A server that admits many keeps an eighth for other clients, which may have none yet.
-        own = self.others - self.foreign
-        admitted = self.foreign + max(own * 7 // 8, min(own, FIRST_STREAMS))
-        probe_seconds = _FIRST_PROBE_SECONDS
-        if limit and now < limit.since + _BURST_SECONDS:
-            admitted = min(admitted, limit.admitted)
-            probe_seconds = limit.probe_seconds
-        elif limit and limit.admitted <= admitted <= 2 * limit.admitted:
-            # A real limit is met at the same number again, whereas accidents happen at any.
-            doubled = min(2 * limit.probe_seconds, _LAST_PROBE_SECONDS)
-            probe_seconds = max(doubled, _PROBE_PAUSES * min(pause_seconds, _LAST_PROBE_SECONDS))
-        return ServerLimit(admitted, now, probe_seconds)
+def lowered(
+    limit: ServerLimit | None, others: int, pause: float, sent_at: float, now: float
+) -> ServerLimit:
+    """Return a download's limit after a refusal beside so many others, which cost a pause or 0."""
+    probe_seconds = _FIRST_PROBE_SECONDS
+    if limit and sent_at < limit.since + _BURST_SECONDS:
+        others, probe_seconds = min(others, limit.admitted), limit.probe_seconds
+    elif limit and limit.admitted <= others <= 2 * limit.admitted:
+        # A real limit is met at the same number again, whereas accidents happen at any.
+        doubled = min(2 * limit.probe_seconds, _LAST_PROBE_SECONDS)
+        probe_seconds = max(doubled, _PROBE_PAUSES * min(pause, _LAST_PROBE_SECONDS))
+    return ServerLimit(others, now, probe_seconds)
 
 
 def is_ignored(waited_seconds: float, latency_seconds: float, others: int, count: int) -> bool:
@@ -309,17 +266,16 @@ def is_ignored(waited_seconds: float, latency_seconds: float, others: int, count
         others: how many requests were open at the server when this one was sent.
         count: how often the range has been refused before.
     """
-    limit_seconds = max(_IGNORED_SECONDS, _IGNORED_LATENCIES * latency_seconds)
+    limit_seconds = max(IGNORED_SECONDS, _IGNORED_LATENCIES * latency_seconds)
     return others >= FIRST_STREAMS and count < 2 and waited_seconds > limit_seconds
 
 
-def after_ignored(others: list[int], limit: ServerLimit | None, now: float) -> ServerLimit | None:
-    """Return a download's limit after ignored requests, each sent beside so many `others`."""
-    if limit is None and len(others) == 1:  # probably an accident
-        return None
-    if limit and min(others) < limit.admitted:  # fewer requests have not helped
-        return None
-    return Refusal(1, min(others), serving=True, pause_seconds=_IGNORED_SECONDS).lowered(limit, now)
+def is_about_number(ignored: int, others: int, limit: ServerLimit | None) -> bool:
+    """Return whether ignored requests, each sent beside at least so many `others`, show a limit.
+
+    A single one is probably an accident. If they were within the limit, that has not helped.
+    """
+    return others >= limit.admitted if limit else ignored > 1
 
 
 def proven_rate(before: float, received: float, stored: float) -> float:
@@ -328,18 +284,9 @@ def proven_rate(before: float, received: float, stored: float) -> float:
     A burst into empty buffers is only received, and one out of full buffers is only stored. What
     is both counts at once, because the rate from a distant source cannot rise without more memory.
 
-    It does not fall with the rate. A model that stalls keeps its read-ahead, so less memory would
-    all be taken from the other downloads, which would lower the rate again.
+    It does not fall with the rate, or a model that stalls would shrink the others' shares.
     """
     return max(before, min(received, stored))
-
-
-def spared_bytes(ahead_bytes: int) -> int:
-    """Return the read-ahead memory that a tenant leaves free, so that another one can begin.
-
-    That is one piece for each stream, and at most for the 32 that are its share of the chart's.
-    """
-    return min(ahead_bytes // _SPARED_PART, MODEST_MEMORY_BYTES // 3)
 
 
 def memory_bytes(rate: float, buffer_pieces: int) -> int:

@@ -10,10 +10,19 @@ import pytest
 
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node import streams
+from gpustack_delivery.download.limits import Budget
 from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.net.http import TransportError
-from tests.unit.download.harness import PIECE, EngineHarness, MemorySource, MemoryStream, entry
+from tests.unit.download.harness import (
+    PIECE,
+    EngineHarness,
+    MemorySource,
+    MemoryStream,
+    entry,
+    pattern,
+)
+from tests.unit.download.test_throttle import ModestHub
 
 STREAMS = 24
 SPEED = 2 * PIECE
@@ -34,11 +43,11 @@ class Model(MemorySource):
     def __init__(self, mirror: Mirror, files: dict[str, bytes], fault: str) -> None:
         super().__init__(mirror.engine.clock, files, name="", streams=1000, bytes_per_second=SPEED)
         self._mirror = mirror
-        self._fault = fault
+        self.fault = fault
 
     def open(self, wanted: Wanted) -> Body:
         mirror = self._mirror
-        fault = self._fault if "cold" in wanted.entry.path else ""
+        fault = self.fault if "cold" in wanted.entry.path else ""
         if fault in REFUSALS:
             raise REFUSALS[fault]()
         with mirror.admission:
@@ -87,7 +96,7 @@ class Mirror:
         self._stack.callback(running.outcome)
         self._stack.callback(running.cancellation.cancel)
 
-    def streams_of(self, model: Model) -> float:
+    def streams_of(self, model: MemorySource) -> float:
         """Return how many connections' worth of bytes a model gets, once things have settled."""
         self.engine.clock.advance(4)
         before = model.sent_bytes
@@ -158,3 +167,59 @@ def test_a_model_that_stalls_does_not_cost_a_fast_download_its_memory(
     before = healthy.sent_bytes
     engine.clock.advance(3)
     assert (healthy.sent_bytes - before) / 3 >= 0.8 * share
+
+
+def test_files_that_are_refused_midway_take_no_streams_from_the_others(mirror: Mirror) -> None:
+    files = {f"{kind}-{n}": bytes(PIECE * 500) for kind in ("warm", "cold") for n in range(4)}
+    model = Model(mirror, files, "")
+    mirror.start(model)
+    mirror.engine.clock.advance(2)
+    model.fault = "reset"
+    assert mirror.streams_of(model) >= 0.8 * STREAMS
+
+
+def test_a_new_download_does_not_inherit_the_few_streams_of_a_slow_one(mirror: Mirror) -> None:
+    """More streams did not help the first model, so the node kept to eight for twenty seconds."""
+    engine = mirror.engine
+    slow = ModestHub(engine, {"slow": bytes(PIECE * 1500)})
+    slow.link = 8 * SPEED
+    mirror.start(slow)
+    while slow.most_open <= 8 or len(slow.open_now) > 8:
+        engine.clock.advance(0.5)
+    healthy = ModestHub(engine, {"warm": bytes(PIECE * 1500)})
+    mirror.start(healthy)
+    engine.clock.advance(6)
+    assert mirror.streams_of(healthy) * SPEED >= 0.8 * STREAMS / 2 * healthy.bytes_per_second
+
+
+@pytest.mark.parametrize("tenant", ["a", "b"])
+def test_read_ahead_behind_a_late_range_is_given_back(mirror: Mirror, tenant: str) -> None:
+    """The late model fetches the dropped bytes again, and both models arrive intact."""
+    engine = mirror.engine
+    engine.scheduler.budget = Budget(8, 18 * PIECE)
+    files = {"late": pattern(PIECE * 40, 1), "healthy": pattern(PIECE * 200, 2)}
+    hub = MemorySource(engine.clock, files, name="", streams=8, bytes_per_second=PIECE)
+    open_range = hub.open
+
+    def open_first_slowly(wanted: Wanted) -> Body:
+        body = open_range(wanted)
+        assert isinstance(body.stream, MemoryStream)
+        if wanted.entry.path == "late" and wanted.start == 0 and engine.clock.monotonic() < 25:
+            read = body.stream.read_into
+            body.stream.read_into = lambda view: body.stream.pause(25) or read(view)  # type: ignore
+        return body
+
+    hub.open = open_first_slowly  # type: ignore[method-assign]
+    engine.origin = lambda: hub
+    late = engine.start(entry("late", files["late"]), tenant="a")
+    engine.clock.advance(8)
+    healthy = engine.start(entry("healthy", files["healthy"]), tenant=tenant)
+    engine.clock.advance(4)
+    before = healthy.transfer.received_bytes
+    engine.clock.advance(8)
+    streams = (healthy.transfer.received_bytes - before) / 8 / PIECE
+    late.finish()
+    healthy.finish()
+    assert streams >= 0.8 * 8 / 2
+    assert engine.files == files
+    assert hub.sent_bytes - 18 * PIECE <= engine.received_bytes == 240 * PIECE < hub.sent_bytes

@@ -5,7 +5,6 @@ import logging
 import resource
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -15,11 +14,9 @@ from gpustack_delivery.api_types.node_store import ByteSource
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node.streams import Period, Window
 from gpustack_delivery.download import limits, scheduler
-from gpustack_delivery.download.cancellation import Cancellation
 from gpustack_delivery.download.limits import Budget, NodeMemory
 from gpustack_delivery.download.plan import FilePlan, RunningRequest, SourceStats
 from gpustack_delivery.download.responses import RetryableError
-from gpustack_delivery.download.sampling import Sampler
 from gpustack_delivery.download.scheduler import Scheduler
 from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.download.throttle import Throttle
@@ -224,7 +221,7 @@ class MeasuredNode:
         wanted = Wanted(self._plan.entry, start, start + 1)
         now = self._now
         request = RunningRequest(self._plan, stats, wanted, start, start + 1, now, now, 2 * MIB)
-        self.throttle.begin(request, len(self.requests))
+        self.throttle.begin(request)
         return request
 
 
@@ -233,7 +230,7 @@ def test_a_slow_download_does_not_inherit_the_memory_of_a_fast_one_that_has_ende
     for mib in (2048, 128):
         node.receive(mib * MIB)
     assert node.throttle.proven_rate > 2000 * MIB
-    node.throttle.forget("the fast one")
+    node.throttle.forget_rate()
     for mib in (1024, 128, 64):
         node.receive(mib * MIB)
     assert node.throttle.proven_rate == pytest.approx(128 * MIB, rel=0.01)
@@ -385,23 +382,6 @@ def test_connections_that_a_server_leaves_waiting_do_not_block_the_hash(engine):
     assert hub.refused
 
 
-def test_a_proof_of_access_gets_its_turn_at_a_full_server(engine):
-    hub = ModestHub(engine, ONE_FILE)
-    hub.admit_only(4)
-    file = entry("f", ONE_FILE["f"])
-    running = engine.start(file)
-    engine.clock.advance(5)
-    sample = Sampler(hub, engine.scheduler, engine.clock, Cancellation(), tenant="other")
-    with ThreadPoolExecutor(1) as pool:
-        sampled = pool.submit(sample, file, 0, 100)
-        while not sampled.done():
-            engine.clock.advance(0.5)
-    assert sampled.result() == ONE_FILE["f"][:100]
-    assert not running.done
-    running.cancellation.cancel()
-    running.outcome()
-
-
 def test_an_outage_with_a_pause_is_not_taken_for_a_limit(engine):
     hub = ModestHub(engine, ONE_FILE)
     began = engine.clock.monotonic()
@@ -409,12 +389,6 @@ def test_an_outage_with_a_pause_is_not_taken_for_a_limit(engine):
     hub.refusal = lambda: RetryableError("HTTP 503", 10.0, status=503)
     assert streams_that_it_took(engine, ONE_FILE) > 12
     assert hub.most_open == 64
-
-
-def test_a_paused_download_that_once_was_fast_leaves_memory_to_other_tenants():
-    budget = Budget(8, 160 * MIB)
-    assert budget.memory(0, 0, budget.charged(1140 * MIB)).left_bytes == 16 * MIB
-    assert budget.memory(0, 0, budget.charged(100 * MIB)).left_bytes == 60 * MIB
 
 
 def test_occasional_errors_do_not_lower_the_streams(engine):

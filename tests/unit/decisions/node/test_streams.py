@@ -6,13 +6,12 @@ import pytest
 
 from gpustack_delivery.decisions.node.streams import (
     Period,
-    Refusal,
     ServerLimit,
     Window,
-    after_ignored,
+    is_about_number,
+    lowered,
     period_seconds,
     proven_rate,
-    spared_bytes,
 )
 
 MB = 1e6
@@ -123,45 +122,20 @@ def test_slow_connections_that_do_not_crowd_each_other_are_all_kept():
     assert set(streams[4:]) == {64}
 
 
-@pytest.mark.parametrize(
-    ("refusal", "admitted", "is_surplus"),
-    [
-        (Refusal(1, 40, serving=True, pause_seconds=0), None, True),
-        (Refusal(2, 40, serving=True, pause_seconds=0), 35, True),
-        (Refusal(2, 3, serving=True, pause_seconds=0), 3, True),
-        (Refusal(3, 3, serving=True, pause_seconds=0), 3, False),
-        (Refusal(2, 3, serving=False, pause_seconds=0), None, False),
-        (Refusal(2, 0, serving=False, pause_seconds=0), None, False),
-        (Refusal(1, 16, serving=True, pause_seconds=60), 14, True),
-        (Refusal(1, 3, serving=True, pause_seconds=60), 3, False),
-        (Refusal(1, 3, serving=True, pause_seconds=60, is_probe=True), 3, True),
-        (Refusal(2, 40, serving=True, foreign=40), 40, True),
-        (Refusal(1, 3, serving=False, pause_seconds=60), None, False),
-        (Refusal(1, 3, serving=False, pause_seconds=60, is_declared=True), 3, True),
-        (Refusal(2, 0, serving=False, pause_seconds=60, is_declared=True), None, False),
-        (Refusal(2, 3, serving=True, pause_seconds=60), 3, False),
-    ],
-)
-def test_what_follows_from_a_refusal(refusal, admitted, is_surplus):
-    limit = refusal.lowered(None, 0.0)
-    assert (limit and limit.admitted, refusal.is_surplus) == (admitted, is_surplus)
-
-
 def test_a_limit_that_holds_is_probed_less_and_less_often():
     limit = ServerLimit(4, 0.0, 2.0)
     probes = []
     for now in range(400):
         if limit.at(now) > 4:
             probes.append(now - limit.since)
-            limit = Refusal(2, 4, serving=True, pause_seconds=0).lowered(limit, now)
+            limit = lowered(limit, 4, 0.0, now, now)
     assert probes[:7] == [2, 4, 8, 16, 32, 60, 60]
 
 
 def test_one_pause_is_soon_forgotten_and_a_second_is_not():
-    refusal = Refusal(1, 3, serving=True, pause_seconds=60)
-    once = refusal.lowered(None, 0.0)
+    once = lowered(None, 3, 60.0, 0.0, 0.0)
     assert (once.at(1), once.at(2), once.at(10)) == (3, 4, 128)
-    twice = refusal.lowered(once, 2.0)
+    twice = lowered(once, 3, 60.0, 2.0, 2.0)
     assert (twice.at(601), twice.at(602)) == (3, 4)
 
 
@@ -171,16 +145,21 @@ def test_accidents_do_not_wear_the_limit_down():
     for now in range(600):
         streams.append(min(64, limit.at(now)) if limit else 64)
         if now % 6 == 0:
-            limit = Refusal(2, streams[-1] - 1, serving=True).lowered(limit, now)
+            limit = lowered(limit, streams[-1] - 1, 0.0, now, now)
     assert sum(streams[-100:]) / 100 > 45
 
 
 def test_slow_answers_that_fewer_requests_do_not_cure_leave_no_limit():
-    assert after_ignored([63], None, 0.0) is None
-    limit = after_ignored([12, 13, 14], None, 0.0)
-    assert limit.admitted == 10
-    assert after_ignored([12], limit, 9.0).probe_seconds == 20
-    assert after_ignored([9], limit, 9.0) is None
+    assert not is_about_number(1, 63, None)
+    assert is_about_number(3, 12, None)
+    limit = ServerLimit(10, 0.0, 2.0)
+    assert is_about_number(1, 12, limit)
+    assert not is_about_number(1, 9, limit)
+
+
+def test_a_late_refusal_of_the_same_burst_does_not_raise_the_limit():
+    limit = lowered(None, 12, 2.0, 2.0, 4.0)
+    assert lowered(limit, 16, 2.0, 3.0, 5.5) == ServerLimit(12, 5.5, 2.0)
 
 
 def test_downloads_count_by_their_bytes_in_the_speed_of_a_period():
@@ -200,11 +179,6 @@ def test_downloads_count_by_their_bytes_in_the_speed_of_a_period():
 )
 def test_only_a_fast_node_that_starts_has_short_periods(latency, rate, is_starting, seconds):
     assert period_seconds(latency, rate * MB, is_starting=is_starting) == seconds
-
-
-@pytest.mark.parametrize(("ahead_mib", "spared_mib"), [(160, 16), (1280, 64)])
-def test_a_tenant_spares_only_what_another_needs_to_begin(ahead_mib, spared_mib):
-    assert spared_bytes(ahead_mib << 20) == spared_mib << 20
 
 
 def test_a_burst_beside_ignored_requests_does_not_make_all_streams_seem_useless() -> None:
