@@ -55,7 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=int,
         choices=(2, 4, 8, 16),
         default=2,
-        help="each stream has two buffers; larger ones save CPU on fast links (default: 2)",
+        help="the least size of a stream's two buffers; larger ones save CPU (default: 2)",
     )
     add(
         "--scrub-mib-per-second",
