@@ -142,9 +142,12 @@ class Window:
         speed = period.speed
         # A burst on the few streams of one download would make all streams seem slow for long.
         best_speed = max(self.best_speed, min(speed, replace(period, parts=()).speed))
-        needed = period.open_seconds / period.seconds * min(speed, best_speed) / best_speed
+        used = period.open_seconds / period.seconds
+        needed = used * min(speed, best_speed) / best_speed
+        # Streams that a refusal or a lack of memory has kept idle have not been tried.
+        is_tried = period.has_peers or used >= _GAIN * first
         # A larger window is still shrinking, and its best speed may be out of date.
-        adds_nothing = max(needed, self.streams / 2) < _GAIN * first
+        adds_nothing = is_tried and max(needed, self.streams / 2) < _GAIN * first
         is_crowded = speed < min(_CROWDED_PART * best_speed, _CROWDED_BYTES_PER_SECOND)
         in_vain = 0
         if self.streams <= first:

@@ -223,3 +223,35 @@ def test_read_ahead_behind_a_late_range_is_given_back(mirror: Mirror, tenant: st
     assert streams >= 0.8 * 8 / 2
     assert engine.files == files
     assert hub.sent_bytes - 18 * PIECE <= engine.received_bytes == 240 * PIECE < hub.sent_bytes
+
+
+def small_files(count: int) -> dict[str, bytes]:
+    return {f"warm-{n}": pattern(PIECE, n) for n in range(count)}
+
+
+def test_small_files_get_their_buffers_beside_a_stalled_model(
+    mirror: Mirror, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They read nothing ahead, and used to get one more buffer a second at best."""
+    monkeypatch.setattr(streams, "MODEST_MEMORY_BYTES", 96 * PIECE)
+    stalled = Model(mirror, {"late": bytes(PIECE * 1500)}, "")
+    open_range = stalled.open
+
+    def pause_one_range(wanted: Wanted) -> Body:
+        if wanted.start <= 200 * PIECE < wanted.end:
+            raise RetryableError("HTTP 500", 120.0, status=500)
+        return open_range(wanted)
+
+    stalled.open = pause_one_range  # type: ignore[method-assign]
+    mirror.start(stalled)
+    mirror.engine.clock.advance(15)
+    healthy = Model(mirror, small_files(700), "")
+    mirror.start(healthy)
+    assert mirror.streams_of(healthy) >= 0.8 * STREAMS
+
+
+def test_one_refused_file_does_not_hold_back_the_small_files_after_it(mirror: Mirror) -> None:
+    model = Model(mirror, {"cold": bytes(PIECE)} | small_files(800), "429 with a short pause")
+    mirror.start(model)
+    mirror.engine.clock.advance(4)
+    assert mirror.streams_of(model) >= 0.8 * STREAMS

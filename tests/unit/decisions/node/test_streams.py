@@ -190,3 +190,10 @@ def test_a_burst_beside_ignored_requests_does_not_make_all_streams_seem_useless(
     for _ in range(10):
         window = window.after(period(400), 24)
     assert window.streams == 24
+
+
+def test_streams_that_stayed_idle_are_not_taken_for_useless() -> None:
+    window = Window()
+    for _ in range(8):
+        window = window.after(Period(0.5, int(8 * MB), 4.0), 64)
+    assert run(window, lambda streams: streams * 2 * MB, 3).streams == 64
