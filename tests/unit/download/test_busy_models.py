@@ -53,7 +53,7 @@ class Model(MemorySource):
         with mirror.admission:
             if sum(len(model.open_now) for model in mirror.models) >= mirror.limit:
                 mirror.refused += 1
-                raise RetryableError("HTTP 503", status=503)
+                raise RetryableError("HTTP 503", mirror.pause_seconds, status=503)
             body = super().open(wanted)
         assert isinstance(body.stream, MemoryStream)
         # Pieces arrive whole, so streams in step would deliver all bytes in every other period.
@@ -74,6 +74,7 @@ class Mirror:
         self.models: list[MemorySource] = []
         self.admission = threading.Lock()
         self.limit = 1000
+        self.pause_seconds = 0.0
         self.refused = 0
         self._stack = stack
         stack.callback(self.engine.close)
@@ -140,6 +141,13 @@ def test_a_servers_limit_is_respected_and_shared(mirror: Mirror, limit: int, fau
     healthy = mirror.download(warm=1)
     assert mirror.streams_of(healthy) >= 0.8 * limit / 2
     assert mirror.refused < 50
+
+
+def test_ignored_requests_that_fill_a_server_make_way_for_another_model(mirror: Mirror) -> None:
+    mirror.limit, mirror.pause_seconds = 4, 2.0
+    mirror.download(cold=4, fault="ignored")
+    healthy = mirror.download(warm=1)
+    assert mirror.streams_of(healthy) >= 0.8 * mirror.limit / 2
 
 
 def test_a_model_that_stalls_does_not_cost_a_fast_download_its_memory(
