@@ -5,6 +5,7 @@ import fcntl
 import hashlib
 import io
 import os
+import threading
 import tracemalloc
 from collections.abc import Callable
 from dataclasses import replace
@@ -189,13 +190,17 @@ def test_a_paused_check_keeps_no_file_open(node, monkeypatch):
     """
     digest = node.add_artifact(files={"w": noise((2 << 20) + 5)})
     open_in_pause = []
+    mounted = threading.Event()
 
     def pace(*_):
+        mounted.wait(20)  # until then, other threads may have the file open
         open_in_pause.append(str(node.tree(digest) / "w") in open_files().values())
 
     monkeypatch.setattr(scrubber.Scrubber, "_pace", pace)
     node.start(scrub_bytes_per_second=1000)
     node.mount(digest)
+    node.wait_for_attempts()
+    mounted.set()
     within_an_hour(node, (node.tree(digest).parent / "scrubbed").exists)
     assert open_in_pause == [False] * 3
 

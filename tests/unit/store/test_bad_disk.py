@@ -163,7 +163,7 @@ def test_a_filesystem_that_cannot_be_measured_collects_nothing(
     eventually(lambda: node.model(digest).get("referenced"))
     node.disk.fail_usage = True
     assert node.publish(digest, "u2") == ("OK", "")
-    eventually(lambda: "report failed" in caplog.text)
+    node.advance_until(lambda: "report failed" in caplog.text)
     assert node.collect().skipped == "the filesystem failed"
     node.disk.fail_usage = False
     assert node.unpublish("u1") == ("OK", "")
