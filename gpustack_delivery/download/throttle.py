@@ -272,7 +272,7 @@ class Throttle:
         One refusal is often an accident, unless it asks for a pause. A second lowers the limit, and
         the range then takes the place of a request that ends. A pause is skipped in this way only
         if the node's own requests have probably caused it. Any further refusal is about the range,
-        unless fewer requests have been seen to help, or other downloads hold all of them.
+        unless fewer requests have been seen to help, or other downloads may have filled the server.
         """
         name, refusals = request.server, request.plan.refusals
         pause = failure.retry_after_seconds
@@ -287,7 +287,7 @@ class Throttle:
             return False  # The server is down rather than full.
         known = self._limits.get(name)
         is_many = state.others >= min(known.admitted if known else inf, streams.FIRST_STREAMS)
-        is_about_range = not request.stats.is_full and any(
+        is_about_range = not request.stats.is_full and all(
             one.stats is request.stats for one in others
         )
         if others and (count == 2 or (count > 2 and not is_about_range)):

@@ -4,13 +4,16 @@ import itertools
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from gpustack_delivery.causes import Cause
 from gpustack_delivery.decisions.node import streams
-from gpustack_delivery.download.limits import Budget
+from gpustack_delivery.download.choosing import Availability
+from gpustack_delivery.download.limits import Budget, MemoryAhead
+from gpustack_delivery.download.plan import FilePlan, Retry, SourceStats
 from gpustack_delivery.download.responses import RetryableError
 from gpustack_delivery.download.source import Body, Wanted
 from gpustack_delivery.net.http import TransportError
@@ -148,6 +151,24 @@ def test_ignored_requests_that_fill_a_server_make_way_for_another_model(mirror: 
     mirror.download(cold=4, fault="ignored")
     healthy = mirror.download(warm=1)
     assert mirror.streams_of(healthy) >= 0.8 * mirror.limit / 2
+
+
+def test_a_refused_range_waits_for_its_turn_before_it_tries_a_higher_limit(mirror: Mirror) -> None:
+    stats = SourceStats(Model(mirror, {}, ""), limit=streams.ServerLimit(12, 0.0, 2.0))
+    fresh, refused = (FilePlan(entry(path, b"weights"), 0) for path in ("fresh", "refused"))
+    refused.gaps[0].retry = Retry(stats, 3, due=8.0)
+
+    def has_room(plan: FilePlan, now: float) -> bool:
+        memory = partial(MemoryAhead, 0, 0)
+        budget = Budget(STREAMS, 0)
+        available = Availability(
+            now, budget, 4, {"": 12}, 12, memory, 0, may_repeat=True, is_starting=False, served={}
+        )
+        return available.has_room(stats, plan)
+
+    assert has_room(fresh, 9.0)
+    assert not has_room(refused, 9.0)
+    assert has_room(refused, 15.0)
 
 
 def test_a_model_that_stalls_does_not_cost_a_fast_download_its_memory(
